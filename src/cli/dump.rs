@@ -112,7 +112,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let mut output = std::io::stdout().lock();
     let mut outlet = ExportWriter::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let (sharded, mut missing) = (sharded_ranges(&arguments.directory), 0);
-    let read = |range| reader::build_keyspace(Instant::default(), |each| archive.read(range, each));
+    let read = |range| reader::Builder::default().build(range, Instant::default(), |each| archive.read(range, each));
     let read_whole = |range| read(range).ok().and_then(|(copy, keyspace)| copy.whole.then_some(keyspace));
     let ranges: Vec<RangeId> = archive.ranges().map_err(|error| error.to_string())?.into_keys().collect();
     let mut foreign = intents::ForeignShares::default();

@@ -10,6 +10,7 @@
 //! memory, `recovery` loads the archive, and `pending_joins` finds out whether that is worth it. `search` runs queries, and `shards` follows
 //! splits and merges.
 
+pub mod compression;
 mod config;
 mod databases;
 pub(crate) mod direct;
@@ -35,6 +36,7 @@ use std::sync::Arc;
 use crate::Machine;
 use crate::chain::context::deadline::earliest;
 use crate::chain::{Context, Dataset, PendingRequest, RangeRef, ReplyTo, ShardReplica, StoreContext};
+use compression::Compression;
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_control::heartbeat::{Adoption, Leases};
@@ -86,6 +88,7 @@ pub struct Store {
     container_limit: Option<usize>,
     /// This store's part in keeping nodes within their memory limits.
     evictor: Evictor,
+    compression: Compression,
     /// The ranges that the current input has affected. Their shards are settled at the end of the step.
     touched: Vec<RangeId>,
     /// The ranges that are still to be loaded from the archive.
@@ -173,6 +176,7 @@ impl Machine for Store {
         if self.has_search_work() {
             self.advance_searches(now, effects);
         }
+        self.compress_growth(now.instant);
         self.settle_within_limits(now, effects);
         if self.has_search_work() {
             self.schedule_searches(now.instant);
@@ -183,6 +187,7 @@ impl Machine for Store {
         }
         self.flush_archive(now, effects);
         self.shared.garbage.free_some(now.instant, self.limits.freed_a_step);
+        compression::finish_reads(self);
         #[cfg(feature = "planted")]
         self.shared.leases.finish_step(now.instant);
     }
@@ -221,6 +226,7 @@ impl Store {
             limits,
             container_limit: None,
             evictor: Evictor::new(&config),
+            compression: Compression::default(),
             touched: Vec::new(),
             pending_loads: PendingLoads::default(),
             pending_joins: PendingJoins::default(),

@@ -25,6 +25,7 @@ use keyval_engine::commands::cross_range::Confinement;
 use keyval_faults::sites;
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::router::raw::RawInput;
+use keyval_machines::store::compression::testing::compress_at_random;
 use keyval_machines::store::{Progress, Store};
 use keyval_machines::{Machine, router, store};
 use keyval_messages::archive::ArchivedCopy;
@@ -38,6 +39,8 @@ use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_messages::peer::Lane;
 use keyval_messages::request::RelayMessage;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
 
 pub(crate) use control::Proposal;
 pub use interface::{MachineId, Setup};
@@ -146,6 +149,8 @@ pub struct Node {
     ownership: Ownership,
     /// One store for each worker. A range belongs to the store at its id modulo their number.
     stores: Vec<Store>,
+    /// Decides when the stores compress which values, if they do.
+    pub(crate) compression: Option<ChaCha8Rng>,
     /// Each worker's router of client commands, wrapped in its coordinator of cross-range transactions.
     routers: Vec<Coordinator>,
     /// Each worker's sessions and bundles.
@@ -273,6 +278,7 @@ impl Node {
             heartbeat: Heartbeat::new(me, incarnation, setup.seed ^ 1).with_link_checks(),
             checks_without_data: BTreeMap::new(),
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
+            compression: None,
             stores: (0..setup.workers).map(|worker| Store::with_limits(config(worker), setup.limits)).collect(),
             routers: (0..setup.workers).map(router).map(deferring).collect(),
             workers: (0..setup.workers).map(config).map(Worker::new).collect(),
@@ -585,6 +591,11 @@ impl Node {
                     self.adopted = Some(adoption.clone());
                 }
                 let mut effects = std::mem::take(&mut self.buffers.store);
+                if let Some(random) = &mut self.compression
+                    && random.gen_ratio(1, 8)
+                {
+                    compress_at_random(&mut self.stores[worker], now.instant, random.r#gen());
+                }
                 self.step_store(worker, input, now, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;

@@ -7,12 +7,13 @@ use std::sync::{Arc, PoisonError};
 use std::thread;
 
 use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::compression::Loader;
 use keyval_machines::store;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::Change;
 use keyval_messages::status::{ArchiveCheck, ArchiveDamage};
 use keyval_storage::archive::{Archive, ArchiveError};
-use keyval_types::{Instant, RangeId};
+use keyval_types::{CompressionMode, Instant, RangeId};
 use rustix::process::nice;
 use tokio::sync::oneshot;
 
@@ -96,9 +97,11 @@ fn check_all(archive: &dyn Archive) -> Result<ArchiveCheck, ArchiveError> {
 /// archive forever, because giving up would lose the data.
 pub fn recover(node: &Arc<Node>, worker: usize, lookups: Vec<store::Lookup>) {
     let work = move |node: &Node, archive: &dyn Archive| {
+        let mut builder = Builder::default();
         for store::Lookup { range, epoch, after } in lookups {
+            builder.follow(node, archive);
             let copy = loop {
-                match build_keyspace(node.now().instant, |each| archive.read_any(range, after, each)) {
+                match builder.build(range, node.now().instant, |each| archive.read_any(range, after, each)) {
                     Ok(copy) => break Some(Box::new(copy)),
                     Err(ArchiveError::Missing(_)) => break None,
                     Err(error @ ArchiveError::Damaged { .. }) => {
@@ -132,6 +135,7 @@ pub fn load(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
     }
     let work = move |node: &Node, archive: &dyn Archive| {
         let start = node.now().instant;
+        let mut builder = Builder::default();
         let mut count = ranges.len();
         let (mut left, mut failures) = (VecDeque::from(ranges), 0);
         while let Some(range) = left.pop_front() {
@@ -139,7 +143,8 @@ pub fn load(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
                 count -= 1;
                 continue;
             }
-            match load_range(archive, range, node.now().instant) {
+            builder.follow(node, archive);
+            match load_range(&mut builder, archive, range, node.now().instant) {
                 Ok(copy) => {
                     deliver(&node.actors().stores[worker], store::Input::Recalled { range, copy });
                     failures = 0;
@@ -175,11 +180,12 @@ fn is_cancelled(node: &Node, range: RangeId) -> bool {
 
 /// Returns `None` if the range is missing or damaged.
 fn load_range(
+    builder: &mut Builder,
     archive: &dyn Archive,
     range: RangeId,
     now: Instant,
 ) -> Result<Option<Box<(ArchivedCopy, Keyspace)>>, ArchiveError> {
-    match with_retries(|| build_keyspace(now, |each| archive.read(range, each))) {
+    match with_retries(|| builder.build(range, now, |each| archive.read(range, each))) {
         Ok(copy) => Ok(Some(Box::new(copy))),
         Err(ArchiveError::Missing(_)) => Ok(None),
         Err(error @ ArchiveError::Damaged { .. }) => {
@@ -201,17 +207,58 @@ pub fn with_retries<T>(mut attempt: impl FnMut() -> Result<T, ArchiveError>) -> 
     attempt()
 }
 
-/// Builds a keyspace from archived changes. Keys count as last used `now`, since access times are not archived.
-pub fn build_keyspace(
-    now: Instant,
-    read_changes: impl FnOnce(&mut dyn FnMut(Vec<Change>)) -> Result<ArchivedCopy, ArchiveError>,
-) -> Result<(ArchivedCopy, Keyspace), ArchiveError> {
-    let mut keyspace = Keyspace::new();
-    keyspace.tick(now.seconds());
-    let archived = read_changes(&mut |changes| {
-        changes.iter().for_each(|change| keyspace.apply(change));
-    })?;
-    Ok((archived, keyspace))
+/// Builds keyspaces from archived changes. By default they stay plain.
+#[derive(Debug, Default)]
+pub struct Builder {
+    loader: Option<Loader>,
+    sharded_ranges: usize,
+}
+
+impl Builder {
+    /// Compresses the ranges if the archive could fill half of the node's memory. The store makes them
+    /// plain again if that was not needed. Call it for each range, because the node may learn the mesh's
+    /// settings only while it loads.
+    fn follow(&mut self, node: &Node, archive: &dyn Archive) {
+        let dictionary = node.published().map(|published| published.dictionary.clone());
+        let mesh_wide = dictionary.as_ref().and_then(|dictionary| dictionary.config.max_memory);
+        let limit = match mesh_wide.unwrap_or(node.settings.memory.max as u64) {
+            0 => node.settings.container_share().map_or(u64::MAX, |bytes| bytes as u64),
+            bytes => bytes,
+        };
+        // A shared archive does not know how much of it is this node's.
+        let may_fill =
+            if node.settings.archive.is_shared() { limit < u64::MAX } else { archive.volume().stored >= limit / 2 };
+        let compresses = match node.settings.compression() {
+            CompressionMode::Auto => may_fill,
+            CompressionMode::Always => true,
+            CompressionMode::Off => false,
+        };
+        self.sharded_ranges =
+            dictionary.map_or(usize::from(node.settings.mesh.ranges), |dictionary| dictionary.sharded_ranges());
+        self.loader = compresses.then(|| self.loader.take().unwrap_or_default());
+    }
+
+    /// Keys count as last used `now`, since access times are not archived.
+    pub fn build(
+        &mut self,
+        range: RangeId,
+        now: Instant,
+        read_changes: impl FnOnce(&mut dyn FnMut(Vec<Change>)) -> Result<ArchivedCopy, ArchiveError>,
+    ) -> Result<(ArchivedCopy, Keyspace), ArchiveError> {
+        let database = range.pinned_database(self.sharded_ranges).unwrap_or_default();
+        let mut keyspace = Keyspace::new();
+        keyspace.tick(now.seconds());
+        let archived = read_changes(&mut |changes| {
+            changes.iter().for_each(|change| keyspace.apply(change));
+            if let Some(loader) = &mut self.loader {
+                loader.advance(database, &mut keyspace);
+            }
+        })?;
+        if let Some(loader) = &mut self.loader {
+            loader.finish(database, &mut keyspace);
+        }
+        Ok((archived, keyspace))
+    }
 }
 
 #[cfg(test)]
@@ -280,14 +327,18 @@ mod tests {
 
         archive.failures_left.store(3, Ordering::Relaxed);
         let now = Instant(0) + Duration::from_secs(5_000);
-        let (archived, mut keyspace) = *load_range(&archive, range, now).unwrap().expect("the range is intact");
+        let (archived, mut keyspace) =
+            *load_range(&mut Builder::default(), &archive, range, now).unwrap().expect("the range is intact");
         assert_eq!((archived, keyspace.len()), (copy, 1));
         keyspace.tick(now.seconds() + 3);
         assert_eq!(keyspace.usage(b"color").map(|key| key.idle), Some(3));
 
         // An archive that stays unavailable is an error, not an empty archive.
         archive.failures_left.store(u32::MAX, Ordering::Relaxed);
-        assert!(matches!(load_range(&archive, range, now), Err(ArchiveError::Unavailable { .. })));
+        assert!(matches!(
+            load_range(&mut Builder::default(), &archive, range, now),
+            Err(ArchiveError::Unavailable { .. })
+        ));
         assert_eq!(archive.inner.ranges().unwrap(), BTreeMap::from([(range, copy)]));
     }
 }

@@ -91,6 +91,7 @@ impl Handler<HealthCheck> for Store {
         self.shared.count_if_due();
         self.shared.trim_flushed();
         self.shared.tend_memory();
+        self.shared.tend_compression();
         self.shared.publish_activity();
         offer(&self.node.actors().health_reports, Healthy { worker: self.worker });
     }

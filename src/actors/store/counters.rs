@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::search::index_usage;
-use keyval_machines::store::{RemovedKeys, Store, TransferCounters};
+use keyval_machines::store::{RemovedKeys, Store, TransferCounters, compression};
 use keyval_types::{Database, Instant, RangeId};
 
 use crate::actors::store::worker::Worker;
@@ -103,6 +103,9 @@ impl Worker {
         stats.bytes.store(machine.memory() as u64, Ordering::Relaxed);
         stats.dataset.store(machine.dataset() as u64, Ordering::Relaxed);
         stats.held.store(machine.used_bytes() as u64, Ordering::Relaxed);
+        let compressed = compression::sizes(&machine);
+        stats.compressed_plain_bytes.store(compressed.plain as u64, Ordering::Relaxed);
+        stats.compressed_stored_bytes.store(compressed.stored as u64, Ordering::Relaxed);
         let held_keys = machine.ranges().map(|range| machine.keys(range)).sum::<usize>();
         stats.held_keys.store(held_keys as u64, Ordering::Relaxed);
         let RemovedKeys { expired, evicted } = machine.removed_keys();

@@ -96,6 +96,7 @@ impl Worker {
 
     fn read_flushed(&self, range: RangeId, id: u64, after: Option<&RecordKey>) -> Option<FollowReply> {
         let records = flushed(&self.store()).keyspace(range, id)?.records(after, PAGE_BYTES);
+        keyval_machines::store::compression::finish_reads(&mut self.store());
         let last = records.last_key().filter(|_| !records.is_last);
         let in_elements = last.as_ref().is_some_and(|last| last.is_element);
         let place = FollowPosition { applied: Stamp::default(), after: last.map(|last| last.key), in_elements };

@@ -111,7 +111,7 @@ impl Scan {
         let smallest = self.largest.get(KEPT - 1).map_or(0, |key| key.bytes);
         let bytes = match entry.is_collection() {
             true => keyspace.usage(entry.key()).map_or(0, |usage| usage.bytes),
-            false => entry.key().len() + entry.data().len(),
+            false => entry.key().len() + entry.data_len(),
         } as u64;
         if bytes > smallest {
             let (key, length) = (entry.key(), StoredValue::of(keyspace, entry).length() as u64);

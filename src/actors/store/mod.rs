@@ -6,6 +6,7 @@ pub mod addresses;
 pub mod batches;
 mod buffers;
 pub mod bundle;
+mod compression;
 mod counters;
 pub mod flushed;
 mod lag;

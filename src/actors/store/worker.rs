@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 use keyval_control::{heartbeat, ownership};
 use keyval_machines::router::raw::{RawCommands, RawInput};
-use keyval_machines::store::{Config, Effect, Input, PREFETCH_GROUP, Store};
+use keyval_machines::store::{Config, Effect, Input, PREFETCH_GROUP, Store, compression};
 use keyval_machines::{Machine, router};
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
@@ -82,6 +82,8 @@ pub struct Worker {
     transfers_version: Cell<u64>,
     /// The number of the last pass of defragmentation that this worker has begun or skipped.
     pub(super) defragmentation_pass: Cell<u64>,
+    /// Whether a task is pacing the walk of compression.
+    pub(super) is_compressing: Cell<bool>,
 }
 
 /// Lets the store actor's `Driver` step the store state machine that it shares with the other actors of its thread.
@@ -128,6 +130,7 @@ impl Worker {
         if let Some(bytes) = node.settings.container_share() {
             keyval_machines::store::upkeep::set_container_limit(&mut store, bytes);
         }
+        super::compression::apply_test_variable(&mut store);
         let config = store_config(node, number);
         let worker = Rc::new(Self {
             number,
@@ -148,6 +151,7 @@ impl Worker {
             lags: RefCell::default(),
             transfers_version: Cell::new(0),
             defragmentation_pass: Cell::new(0),
+            is_compressing: Cell::new(false),
         });
         WORKERS.with_borrow_mut(|workers| {
             workers.retain(|_, worker| worker.strong_count() > 0);
@@ -496,6 +500,8 @@ impl Machine for Shared {
         if let Input::Adopt(adoption) = &input {
             let limits = self.0.node.settings.limits_in(&adoption.published.dictionary);
             limits.apply_to_store(&mut self.0.store());
+            let settings = &self.0.node.settings;
+            compression::configure(&mut self.0.store(), settings.compression(), settings.client.memory_limit);
             self.0.pipelines.borrow_mut().set_park(limits.park);
             // The dictionary decides for how long flushed keys are kept, and a flush may precede the next health check.
             self.0.trim_flushed();

@@ -129,6 +129,7 @@ impl DirectCall<'_> {
         if executor.is_unsettled() && store.touched.last() != Some(&replication.id().first_range()) {
             store.touched.push(replication.id().first_range());
         }
+        super::compression::finish_reads(store);
         match executed {
             Ok(Status::Replied) => Execution::Replied,
             Ok(Status::Waiting) => Execution::Waiting,

@@ -149,6 +149,8 @@ pub(super) struct Plan {
     /// Whether that episode delays all messages of its node beyond a lease. Heartbeats still
     /// arrive then, so only the node's failing commands show that it is sick.
     pub(super) has_distant_node: bool,
+    /// Whether each replica compresses its values at random.
+    pub(super) compresses: bool,
 }
 
 impl Plan {
@@ -181,6 +183,7 @@ impl Plan {
             // The older release lacks the guards, and a full node refuses writes. Half of the runs
             // still meet their first faults while the mesh forms.
             has_sick_nodes: has_clients && !upgrades && has_room && !one_in(4, seed ^ 0x51C),
+            compresses: one_in(2, seed ^ 0x25D),
             has_distant_node: one_in(5, seed ^ 0xD157),
             focus: None,
             race: None,

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 
 use super::{Event, World};
 use crate::archive::Archive;
@@ -222,8 +223,10 @@ impl World {
         let place = &mut self.places[host.0];
         let archived: Vec<RangeId> = place.archive.copies().map(|(range, ..)| range).collect();
         let duties = CommanderDuties { regroups: self.spread.is_some(), expects_loads: self.reports_loads };
+        let compression = self.compresses.then(|| ChaCha8Rng::seed_from_u64(setup.seed));
         let mut process = Node::start_at(place.feature_level, duties, setup, known, &archived, now, &mut out);
         process.describe_archive(&place.archive.copies().map(|(range, copy, _)| (range, copy)).collect());
+        process.compression = compression;
         place.node = Some(process);
         place.ended = None;
         let process = place.process;

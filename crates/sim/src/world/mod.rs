@@ -104,6 +104,8 @@ pub struct World {
     pub sites: bool,
     /// How many requests each client sends without a pause after [`World::wake_clients`].
     pub(crate) burst_requests: u32,
+    /// Whether the nodes compress their values at random.
+    pub(crate) compresses: bool,
     /// The current round of cross-range transactions: a batch of them that works on its own fresh keys.
     round: rounds::Round,
     /// The workloads that check exactly-once and the order within pipelines.
@@ -176,6 +178,7 @@ impl World {
             job_queue: JobQueue::default(),
             sites: false,
             burst_requests: 0,
+            compresses: false,
             round: rounds::Round::default(),
             pipelines: pipelines::Pipelines::default(),
             groups: groups::Groups::default(),

@@ -57,6 +57,10 @@ impl Flushed {
         self.bytes
     }
 
+    pub(crate) fn keyspaces_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
+        self.ranges.values_mut().flatten().filter_map(|entry| entry.keyspace.as_deref_mut())
+    }
+
     pub(crate) fn take_counts(&mut self) -> BTreeMap<RangeId, (u64, usize)> {
         std::mem::take(&mut self.counts)
     }

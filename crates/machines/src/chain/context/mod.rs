@@ -2,6 +2,7 @@
 
 pub(crate) mod deadline;
 pub(crate) mod delays;
+pub(crate) mod encoders;
 pub(crate) mod flushed;
 pub(super) mod garbage;
 mod limits;
@@ -29,6 +30,7 @@ use keyval_messages::request::Outcome;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
 
 use delays::Delays;
+use encoders::Encoders;
 use flushed::Flushed;
 use garbage::Garbage;
 use keyval_engine::keyspace::Keyspace;
@@ -108,6 +110,10 @@ pub struct StoreContext {
     pub garbage: Garbage,
     /// The keyspaces that flushes have replaced.
     pub(crate) flushed: Flushed,
+    /// The compression dictionaries.
+    pub(crate) encoders: Encoders,
+    /// See [`Options::max_decompressed_mib`].
+    pub(crate) max_decompressed_mib: u16,
     /// What commands have recently waited for.
     pub(crate) delays: Delays,
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
@@ -171,6 +177,8 @@ impl StoreContext {
             sent: Pool::new(SEND_BUFFER_BYTES),
             garbage: Garbage::default(),
             flushed: Flushed::default(),
+            encoders: Encoders::default(),
+            max_decompressed_mib: 0,
             delays: Delays::default(),
             change_log: Some(Box::default()),
             entry_buffer: Vec::new(),
@@ -246,6 +254,7 @@ impl StoreContext {
             stream_nodes,
             defers_writes: true,
             follows_redis_8: self.mesh.follows_redis_8(),
+            max_decompressed_mib: self.max_decompressed_mib,
         }
     }
 }
@@ -278,12 +287,25 @@ impl Context<'_> {
     #[inline(always)]
     pub fn call_context<'c>(&self, range: RangeId) -> CallContext<'c> {
         let options = self.shared.options(range);
-        CallContext { now: self.now, options, counts_reads: self.shared.memory.evicts(), ..CallContext::default() }
+        CallContext {
+            now: self.now,
+            options,
+            counts_reads: self.shared.memory.counts_reads(),
+            ..CallContext::default()
+        }
     }
 
     /// Takes the keys that a flush has removed from a range.
     pub fn keep_flushed(&mut self, range: RangeId, keyspace: Keyspace) {
+        self.retire_encoder(range, &keyspace);
         self.shared.flushed.add(range, keyspace, self.now, &mut self.shared.garbage);
+    }
+
+    /// Called before a range loses all its keys, by a flush or because its copy may have missed one.
+    pub(crate) fn retire_encoder(&mut self, range: RangeId, keyspace: &Keyspace) {
+        if !keyspace.is_empty() {
+            self.shared.encoders.retire(self.shared.groups.database_of(range));
+        }
     }
 
     pub fn instant(&self) -> Instant {

@@ -276,7 +276,7 @@ impl Executor {
             arguments: pending.request.words.clone(),
             now: ctx.now,
             options: ctx.shared.options(home),
-            counts_reads: ctx.shared.memory.evicts(),
+            counts_reads: ctx.shared.memory.counts_reads(),
             is_no_touch: pending.request.is_no_touch,
             groups: ctx.shared.groups.clone(),
             cleared: ctx.shared.cleared.of(home).cloned(),

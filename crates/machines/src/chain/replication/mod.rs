@@ -530,6 +530,7 @@ impl Replication {
     /// unless the old copy needs them.
     fn drop_ranges_from(&mut self, dataset: &mut impl Dataset, position: usize, ctx: &mut Context) {
         for range in &self.ranges.ranges()[position..] {
+            ctx.retire_encoder(*range, dataset.keyspace(*range));
             if let Some(old) = &mut self.old_copy {
                 old.set_aside(*range, dataset.keyspace_mut(*range));
             }

@@ -6,6 +6,7 @@ mod blocking;
 mod collections;
 mod command_replay;
 mod commit_requests;
+mod compression;
 mod direct;
 mod eviction;
 mod exhaustive;

@@ -4,8 +4,8 @@
 //! evicted. Each worker may grow by a part of the headroom before it needs a new allowance, so the writes of this node's own heads
 //! exceed a limit by little, however late the arbiter is.
 //!
-//! A packed mesh spreads before it evicts or refuses, so writes wait at the limit for as long as
-//! `spread_wait` allows.
+//! Compression comes first, and stands in for eviction while it has much to free. Then a packed mesh
+//! spreads, so writes wait at the limit for as long as `spread_wait` allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -121,7 +121,7 @@ impl Arbiter {
     /// Treats the node as full at this many bytes, if `memory.max` is more. Returns whether that changes anything.
     pub fn limit_data(&mut self, bytes: usize) -> bool {
         let Some(budget) = self.budgets.iter().find(|budget| budget.limit.quota == Quota::Node) else { return false };
-        let unavailable = Usage { bytes: budget.limit.bytes.saturating_sub(bytes), has_candidates: false };
+        let unavailable = Usage { bytes: budget.limit.bytes.saturating_sub(bytes), ..Usage::default() };
         self.usage.entry(Quota::Node).or_default().insert(UNAVAILABLE, unavailable).unwrap_or_default() != unavailable
     }
 
@@ -140,7 +140,7 @@ impl Arbiter {
         let mut around = Surroundings { now, timing, neighbours: &self.neighbours, mail: &mut *mail, random };
         for budget in &mut self.budgets {
             let (usage, before) = (sum(self.usage.get(&budget.limit.quota)), budget.pressure);
-            if waits_for_spread && budget.is_helped_by_spreading(usage.bytes) {
+            if waits_for_spread && !usage.will_shrink && budget.is_helped_by_spreading(usage.bytes) {
                 budget.wait_for_room(usage.bytes);
             } else {
                 due = due.into_iter().chain(budget.update(usage, &mut around)).min();
@@ -166,7 +166,7 @@ impl Arbiter {
 
     /// Whether writes wait for the mesh to spread, at the limits that this would relieve.
     fn review_spread_wait(&mut self, ctx: &mut Context) -> bool {
-        let fill_of = |budget: &Budget| budget.fill(sum(self.usage.get(&budget.limit.quota)).bytes);
+        let fill_of = |budget: &Budget| budget.fill(sum(self.usage.get(&budget.limit.quota)));
         let fill = self.budgets.iter().map(fill_of).max().unwrap_or(Fill::Low);
         let verdict = self.spread_wait.review(ctx.instant(), fill, ctx.shared.large_transfers.latest());
         if verdict == Verdict::Wait {
@@ -206,6 +206,7 @@ fn sum(workers: Option<&BTreeMap<usize, Usage>>) -> Usage {
     workers.into_iter().flat_map(BTreeMap::values).fold(Usage::default(), |all, one| Usage {
         bytes: all.bytes + one.bytes,
         has_candidates: all.has_candidates || one.has_candidates,
+        will_shrink: all.will_shrink || one.will_shrink,
     })
 }
 
@@ -234,10 +235,10 @@ impl Budget {
     }
 
     /// A limit that spreading would not relieve counts as far away.
-    fn fill(&self, total: usize) -> Fill {
+    fn fill(&self, Usage { bytes: total, will_shrink, .. }: Usage) -> Fill {
         if !self.is_helped_by_spreading(total) || !self.is_near(total) {
             Fill::Low
-        } else if total < self.limit.bytes {
+        } else if total < self.limit.bytes || will_shrink {
             Fill::Near
         } else {
             Fill::Full(total)
@@ -257,7 +258,7 @@ impl Budget {
     /// Takes the node's memory use, and orders evictions. Returns when it must be called again.
     fn update(&mut self, usage: Usage, around: &mut Surroundings<'_>) -> Option<Instant> {
         let (Limit { quota, bytes: limit, .. }, total) = (self.limit, usage.bytes);
-        let due = if total >= limit && usage.has_candidates {
+        let due = if total >= limit && usage.has_candidates && !usage.will_shrink {
             let margin = (limit / MARGIN_DIVISOR).clamp(1, MAX_MARGIN);
             Some(self.campaign.run(quota, (total - limit, margin), around))
         } else {
@@ -268,14 +269,14 @@ impl Budget {
             self.waiting_since.is_some_and(|since| around.now >= since + around.timing.heartbeat_interval());
         let interim = self.interim_limit.or(has_waited.then_some(total));
         self.interim_limit = interim.map(|interim| interim.min(total)).filter(|interim| *interim >= limit);
-        let can_evict = usage.has_candidates && !self.campaign.is_stuck();
+        let can_free = usage.will_shrink || usage.has_candidates && !self.campaign.is_stuck();
         self.total = total;
-        self.stop = if can_evict {
+        self.stop = if can_free {
             self.interim_limit.unwrap_or(limit).saturating_add(limit.div_ceil(SLACK_DIVISOR))
         } else {
             limit
         };
-        self.pressure = match (total < self.stop, can_evict) {
+        self.pressure = match (total < self.stop, can_free) {
             (true, _) => Pressure::Open,
             (false, true) => Pressure::Wait,
             (false, false) => Pressure::Refuse,

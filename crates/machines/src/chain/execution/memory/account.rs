@@ -22,6 +22,9 @@ pub(crate) struct Usage {
     pub bytes: usize,
     /// Whether any of those keys may be evicted.
     pub has_candidates: bool,
+    /// Whether compression is about to free a good part of those bytes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub will_shrink: bool,
 }
 
 /// The arbiter's answer to a worker's [`Usage`].
@@ -46,15 +49,16 @@ pub(super) struct Account {
     /// The number of replicas that have keys which may be evicted.
     evictable_ranges: usize,
     allowance: Allowance,
-    /// [`Usage::has_candidates`] as it was last reported.
-    reported_candidates: bool,
+    /// See [`Usage::will_shrink`].
+    pub will_shrink: bool,
+    reported: Usage,
 }
 
 impl Account {
     /// Until the arbiter has answered, a worker may use an equal share of the limit.
     pub fn new(limit: Limit, workers: usize) -> Self {
         let allowance = Allowance { limit: limit.bytes, ceiling: limit.bytes / workers, ..Allowance::default() };
-        Self { limit, bytes: 0, evictable_ranges: 0, allowance, reported_candidates: false }
+        Self { limit, bytes: 0, evictable_ranges: 0, allowance, will_shrink: false, reported: Usage::default() }
     }
 
     pub fn quota(&self) -> Quota {
@@ -78,6 +82,12 @@ impl Account {
     #[inline]
     pub fn total(&self) -> usize {
         self.allowance.others + self.bytes
+    }
+
+    /// This worker's bytes, and a part of the limit in proportion to them.
+    pub fn share(&self) -> (f64, f64) {
+        let part = if self.bytes == 0 { 1.0 } else { self.bytes as f64 / self.total() as f64 };
+        (self.bytes as f64, self.limit.bytes as f64 * part)
     }
 
     /// [`Account::total`] in thousandths of the limit.
@@ -110,12 +120,14 @@ impl Account {
     #[inline]
     pub fn is_report_due(&self) -> bool {
         !(self.allowance.low..self.allowance.high).contains(&self.bytes)
-            || self.has_candidates() != self.reported_candidates
+            || self.has_candidates() != self.reported.has_candidates
+            || self.will_shrink != self.reported.will_shrink
     }
 
     pub fn report(&mut self) -> (Quota, Usage) {
-        self.reported_candidates = self.has_candidates();
-        (self.limit.quota, Usage { bytes: self.bytes, has_candidates: self.reported_candidates })
+        self.reported =
+            Usage { bytes: self.bytes, has_candidates: self.has_candidates(), will_shrink: self.will_shrink };
+        (self.limit.quota, self.reported)
     }
 
     /// Takes this account's allowance from those of the worker. Returns false if there is none for its limit.

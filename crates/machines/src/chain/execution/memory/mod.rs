@@ -39,6 +39,10 @@ const ROOM_LEVEL: u16 = 980;
 pub(crate) struct Memory {
     /// Bytes of keys and values, with the pages that hold them.
     held: usize,
+    /// The sum of all increases of `held`.
+    grown: u64,
+    /// Whether the store compresses values.
+    is_compressing: bool,
     /// The part of `held` that the search indexes take.
     index_bytes: usize,
     /// False only if every range may grow.
@@ -97,7 +101,31 @@ impl Memory {
         &self.policies
     }
 
-    /// Whether any policy evicts, so that reads must be counted.
+    /// The sum of all increases of [`Memory::held`].
+    #[inline]
+    pub fn grown(&self) -> u64 {
+        self.grown
+    }
+
+    /// For each limit, the bytes that this store holds of it, and its proportional share of the limit.
+    pub fn shares(&self) -> impl Iterator<Item = (f64, f64)> {
+        self.accounts.iter().map(Account::share)
+    }
+
+    /// Records whether the store compresses, and for each limit whether that is about to free much.
+    pub fn set_compressing(&mut self, is_compressing: bool, will_shrink: impl Iterator<Item = bool>) {
+        self.is_compressing = is_compressing;
+        self.accounts.iter_mut().zip(will_shrink).for_each(|(account, shrinks)| account.will_shrink = shrinks);
+        self.is_due |= self.is_report_due();
+    }
+
+    /// Whether eviction or compression needs to know which keys are read often.
+    #[inline]
+    pub fn counts_reads(&self) -> bool {
+        self.evicts() | self.is_compressing
+    }
+
+    /// Whether any policy evicts.
     #[inline]
     pub fn evicts(&self) -> bool {
         !self.policies.evicting().is_empty()
@@ -257,7 +285,7 @@ impl Memory {
     /// Charges memory that belongs to no range to `memory.max`.
     fn charge_node(&mut self, before: usize, after: usize) {
         let Some(account) = self.accounts.first_mut().filter(|account| account.quota() == Quota::Node) else { return };
-        let [before, after] = [before, after].map(|bytes| Usage { bytes, has_candidates: false });
+        let [before, after] = [before, after].map(|bytes| Usage { bytes, ..Usage::default() });
         account.charge(before, after);
         self.is_due |= !self.awaits_allowance && account.is_report_due();
         self.is_restricted |= account.pressure() != Pressure::Open;
@@ -280,7 +308,11 @@ impl Memory {
             return closed.map(|(quota, pressure)| (*pressure, node, *quota)).max();
         }
         // The node's status is late, or its arbiter is stalled and evicts nothing.
-        let pressure = if self.evicts() || self.mesh_may_make_room { Pressure::Wait } else { Pressure::Refuse };
+        let pressure = if self.evicts() || self.is_compressing || self.mesh_may_make_room {
+            Pressure::Wait
+        } else {
+            Pressure::Refuse
+        };
         (self.full.get(&node)?.highest() >= FULL_LEVEL).then_some((pressure, node, Quota::Node))
     }
 }
@@ -298,6 +330,7 @@ impl RangeData {
         let before = self.memory;
         self.memory.bytes = bytes;
         shared.memory.held = shared.memory.held + bytes - before.bytes;
+        shared.memory.grown += bytes.saturating_sub(before.bytes) as u64;
         if !shared.memory.accounts.is_empty() {
             self.charge_memory(replication, before, shared);
         }

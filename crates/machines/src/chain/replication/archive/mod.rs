@@ -126,9 +126,8 @@ impl Replication {
         }
         self.old_copy.iter_mut().for_each(|old| old.release_archive(range));
         self.archive.begin_copy(&mut ctx.shared.archive);
-        let mut all = Changes::default();
-        write_snapshot(dataset.keyspace(range), &mut all);
-        all.iter().for_each(|change| self.archive_change(range, (&change).into(), ctx));
+        self.archive_change(range, ChangeRef::Clear, ctx);
+        dataset.keyspace(range).for_each_record(|record| self.archive_change(range, record, ctx));
     }
 
     /// Appends the records of the listed ranges, which are built in `pool`. Returns the last write

@@ -298,6 +298,7 @@ impl Replication {
     fn patch_record(&mut self, dataset: &mut impl Dataset, range: RangeId, change: ChangeRef<'_>, ctx: &mut Context) {
         // This `Clear` is no flush that an operator could undo.
         if let ChangeRef::Clear = change {
+            ctx.retire_encoder(range, dataset.keyspace(range));
             discard(dataset.keyspace_mut(range), ctx);
             ctx.shared.indexes.reset(range);
             return self.archive_change(range, change, ctx);
