@@ -359,6 +359,14 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         after: "counts as full",
         effect: "At 90 % of its container's memory limit, a node evicts keys or refuses writes, whatever memory.max is.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_6,
+        subject: Subject::Setting,
+        name: "memory.compress",
+        before: "off",
+        after: "auto",
+        effect: "From half of a memory limit on, idle values are compressed. More data then fits, and needs more disk space.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.

@@ -20,6 +20,7 @@ pub const OVERRIDABLE: &[&str] = &[
     "backup.schedule",
     "backup.skip",
     "backup.time_zone",
+    "memory.compress",
     "recovery.keep_flushed",
 ];
 

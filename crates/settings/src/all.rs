@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use keyval_control::compatibility::Compatibility;
 use keyval_control::spread::Spread;
+use keyval_types::CompressionMode;
 
 use crate::{BackupSettings, Container, Discovery, Key, Secret, Settings, SocketPermissions, keys};
 
@@ -50,6 +51,8 @@ pub struct AllSettings {
     pub mesh_previous_secret_file: Option<PathBuf>,
     /// `mesh.secret_optional`.
     pub mesh_secret_optional: bool,
+    /// `memory.compress`.
+    pub memory_compress: CompressionMode,
     /// `placement.follow_clients`. Only the commander's value counts.
     pub placement_follow_clients: OnByDefault,
     /// `placement.spread`. Only the value of the node that founds the mesh counts.

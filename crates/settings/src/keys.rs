@@ -151,6 +151,7 @@ keys! {
     Mesh "databases.pin_zero" databases.pin_zero,
     Node "memory.max" memory.max as Bytes,
     Node "memory.policy" memory.policy,
+    Node "memory.compress" memory_compress,
     Node "groups.auto" groups.auto,
     Node "groups.max_learned" groups.max_learned,
     Node "groups.max_bytes" groups.max_bytes as Bytes,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyval_control::spread::Spread;
 use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
-use keyval_types::Eviction;
+use keyval_types::{CompressionMode, Eviction};
 
 use super::{
     ArchiveMode, Discovery, ListScope, LogFormat, MultiKey, OnTerm, Ordering, Secret, TlsMode, WebhookFormat,
@@ -254,6 +254,25 @@ words!(Spread: "always" => Self::Always, "never" => Self::Never, "auto" => Self:
 words!(MultiKey: "atomic" => Self::Atomic, "split" => Self::Split);
 words!(Ordering: "causal" => Self::Causal, "strict" => Self::Strict, "slot" => Self::Slot);
 words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain, "json" => Self::Json);
+
+/// Also a switch, because YAML turns an unquoted `off` into `false`. On is the default mode.
+impl Text for CompressionMode {
+    fn read(text: &str) -> Result<Self, String> {
+        match bool::read(text) {
+            Ok(true) => Ok(Self::Auto),
+            Ok(false) => Ok(Self::Off),
+            Err(_) if is_same_name(text, "never") => Ok(Self::Off),
+            Err(_) => {
+                let found = Self::ALL.into_iter().find(|mode| is_same_name(text, mode.name()));
+                found.ok_or_else(|| "expected one of auto, always, off".into())
+            }
+        }
+    }
+
+    fn show(&self) -> String {
+        self.name().into()
+    }
+}
 
 impl Text for Eviction {
     fn read(text: &str) -> Result<Self, String> {

@@ -176,6 +176,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const CHINESE_INDEXES: Self = Self::PARTIAL_FAILURES;
 
+    /// Allows one value of `memory.compress` for all nodes. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const COMPRESSION: Self = Self::PARTIAL_FAILURES;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::PARTIAL_FAILURES;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::report::Report;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::{CompressionMode, FeatureLevel, NodeId};
 
 use crate::backups::describe_span;
 use crate::dictionary::Dictionary;
@@ -43,7 +43,8 @@ impl Dictionary {
 
     /// None if the setting has this value already.
     pub(super) fn overridden(&self, key: &str, value: &str) -> Result<Option<Operations>, String> {
-        self.require_feature_level(FeatureLevel::OPERATIONS).map_err(|why| format!("changing {key} {why}"))?;
+        let level = if key == CompressionMode::KEY { FeatureLevel::COMPRESSION } else { FeatureLevel::OPERATIONS };
+        self.require_feature_level(level).map_err(|why| format!("changing {key} {why}"))?;
         Ok(Some(self.operations.with_setting(key, value)?).filter(|changed| *changed != *self.operations))
     }
 

@@ -41,6 +41,7 @@ fn injected_variables_are_ignored_silently() {
         ("KEYVAL_NODE_NAME", "/web/keyval-node"),
         ("KEYVAL_NAME", "/web/keyval"),
         ("KEYVAL_AT", "db"),
+        ("KEYVAL_TEST_COMPRESS_ALL", "1"),
         ("KEYVAL_CONFIG", "my.toml"),
     ];
     assert_eq!(from_environment(&injected), (AllSettings::default(), Vec::new()));
@@ -98,6 +99,10 @@ fn sizes_are_read_as_redis_and_kubernetes_write_them() {
 fn names_and_units_ignore_case() {
     for (key, text, expected) in [
         ("memory.policy", "Volatile_TTL", "volatile-ttl"),
+        ("memory.compress", "Always", "always"),
+        ("memory.compress", "false", "off"),
+        ("memory.compress", "never", "off"),
+        ("memory.compress", "on", "auto"),
         ("archive.mode", "THROUGH", "through"),
         ("node.workers", "Auto", "auto"),
         ("client.idle_timeout", "NEVER", "never"),

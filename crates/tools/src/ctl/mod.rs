@@ -97,8 +97,8 @@ enum Config {
     Set {
         /// archive.wait_for_members, compatibility, databases.pin_zero, failure_timeout, node_expiry, placement.spread,
         /// replication.factor, replication.min_copies, replication.on_total_loss, replication.read_any or replication.repair_after.
-        /// Also read_only, memory.max, memory.policy, recovery.keep_flushed, and the keys of backup but its target; for keep_flushed and backup,
-        /// the value "default" returns to the nodes' own.
+        /// Also read_only, memory.max, memory.policy, memory.compress, recovery.keep_flushed, and the keys of backup but its target;
+        /// for compress, keep_flushed and backup, the value "default" returns to the nodes' own.
         key: String,
         /// The value as in config/default.toml, without quotes.
         value: String,

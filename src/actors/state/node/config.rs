@@ -20,6 +20,7 @@ impl Node {
             settings.backup = overridden.backup.clone();
             settings.recovery = overridden.recovery;
         }
+        settings.memory_compress = self.settings.compression();
         settings.client.park = self.settings.park();
         settings
     }

@@ -14,6 +14,7 @@ use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_machines::own_limits::OwnLimits;
 use keyval_messages::ownership::NodeDescriptor;
 use keyval_settings::{AllSettings, ScriptSettings};
+use keyval_types::CompressionMode;
 
 /// Dereferences to the settings in effect. A node learns its mesh's `compatibility` after it has started, and an operator can
 /// change it, so the settings for every value are prepared at the start and reading one takes no lock.
@@ -24,6 +25,8 @@ pub struct NodeSettings {
     current: AtomicUsize,
     park_us: AtomicU64,
     keep_flushed_ms: AtomicU64,
+    /// An index into [`CompressionMode::ALL`].
+    compression: AtomicUsize,
     redis_version: AtomicU32,
     workers: usize,
 }
@@ -44,6 +47,7 @@ impl NodeSettings {
             current: AtomicUsize::new(Compatibility::NEWEST as usize),
             park_us: AtomicU64::new(own.park(own.times.failure_timeout).as_micros() as u64),
             keep_flushed_ms: AtomicU64::new(0),
+            compression: AtomicUsize::new(own.memory_compress as usize),
             redis_version: AtomicU32::new(RedisVersion::default().to_number()),
             workers,
         }
@@ -54,8 +58,9 @@ impl NodeSettings {
         self.park_us.store(self.limits_in(dictionary).park.as_micros() as u64, Ordering::Relaxed);
         let index = Compatibility::of(dictionary) as usize;
         let has_changed = self.current.swap(index, Ordering::Relaxed) != index;
-        let keep_flushed = self.with_overrides_of(dictionary).recovery.keep_flushed;
-        self.keep_flushed_ms.store(keep_flushed.as_millis() as u64, Ordering::Relaxed);
+        let overridden = self.with_overrides_of(dictionary);
+        self.compression.store(overridden.memory_compress as usize, Ordering::Relaxed);
+        self.keep_flushed_ms.store(overridden.recovery.keep_flushed.as_millis() as u64, Ordering::Relaxed);
         self.redis_version.store(RedisVersion::of(dictionary).to_number(), Ordering::Relaxed);
         has_changed
     }
@@ -73,6 +78,11 @@ impl NodeSettings {
     /// `recovery.keep_flushed` in effect.
     pub fn keep_flushed(&self) -> Duration {
         Duration::from_millis(self.keep_flushed_ms.load(Ordering::Relaxed))
+    }
+
+    /// `memory.compress` in effect. Until the node has a dictionary, that is its own value.
+    pub fn compression(&self) -> CompressionMode {
+        CompressionMode::ALL[self.compression.load(Ordering::Relaxed)]
     }
 
     /// The reported Redis version as a number, which every script gets.
