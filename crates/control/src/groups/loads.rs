@@ -97,11 +97,7 @@ impl Loads {
 
     /// The most memory that database 0 takes on any node.
     pub(crate) fn most_in_database_zero(&self) -> u64 {
-        let bytes_of = |load: &NodeLoad| {
-            let parts = load.scopes.iter().filter(|(scope, _)| *scope == Scope::Database(Database::ZERO));
-            parts.map(|(_, usage)| usage.bytes).fold(0, u64::saturating_add)
-        };
-        self.nodes().map(|(_, load)| bytes_of(load)).max().unwrap_or(0)
+        self.nodes().map(|(_, load)| load.bytes_in(Scope::Database(Database::ZERO))).max().unwrap_or(0)
     }
 
     /// The commands per second in the sharded ranges that a node heads.

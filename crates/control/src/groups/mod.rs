@@ -29,7 +29,7 @@ pub use cost::KeySize;
 pub use evidence::Evidence;
 pub use keyval_messages::node::footprints::{Footprint, Footprints};
 pub use keyval_messages::node::group_change::{Affinities, Affinity, GroupChange};
-pub use keyval_messages::node::load::{MoveProgress, NodeLoad, PackedLoad, RangeLoad, ShardedLoad};
+pub use keyval_messages::node::load::{CompressionLoad, MoveProgress, NodeLoad, PackedLoad, RangeLoad, ShardedLoad};
 pub use learner::{Learner, Questions};
 pub(crate) use loads::COMMANDS_PER_CORE;
 pub use loads::{Loads, RangeFigures};

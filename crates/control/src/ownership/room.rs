@@ -3,6 +3,9 @@
 //! A drone's reported use lags behind the copies that it receives, and includes outdated ones. So its
 //! use is estimated from the dictionary instead: the sizes of the ranges that it holds or loads, times
 //! the overhead that the drones have shown, such as that of search indexes.
+//!
+//! Replicas differ in how far they are compressed. So all sizes are plain ones, and each drone has its
+//! own ratio of stored to plain bytes.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +13,7 @@ use keyval_messages::ownership::{Member, Replica};
 use keyval_types::{NodeId, RangeId, ShardId};
 
 use crate::dictionary::Dictionary;
-use crate::groups::{Loads, show_bytes};
+use crate::groups::{Loads, NodeLoad, show_bytes};
 use crate::placement::shares;
 
 /// A repair may fill this part of a drone's limit. The rest is for the writes that go on.
@@ -22,11 +25,11 @@ const FULL: f64 = 1.05;
 /// Shares of the ranges are even only to within one range.
 const UNEVENNESS: f64 = 1.1;
 
-/// The memory of the keys of each range.
+/// The plain size of the keys of each range.
 #[derive(Debug)]
 struct RangeSizes {
     /// The pinned and group ranges, and the large sharded ones.
-    known: BTreeMap<RangeId, u64>,
+    known: BTreeMap<RangeId, f64>,
     /// Of the other sharded ranges.
     average: f64,
 }
@@ -39,11 +42,14 @@ impl RangeSizes {
         let mut others = 0.0;
         let mut bytes = 0.0;
         for (_, load) in loads.nodes() {
-            known.extend(load.ranges.iter().map(|range| (range.range, range.bytes)));
-            known.extend(load.large_ranges.iter().copied());
+            let expansion =
+                if load.memory_used == 0 { 1.0 } else { load.plain_memory() as f64 / load.memory_used as f64 };
+            let plain = |stored: u64| stored as f64 * expansion;
+            known.extend(load.ranges.iter().map(|range| (range.range, plain(range.bytes))));
+            known.extend(load.large_ranges.iter().map(|(range, bytes)| (*range, plain(*bytes))));
             reported += load.sharded.ranges as f64;
             others += load.sharded.ranges as f64 - load.large_ranges.len() as f64;
-            bytes += load.sharded.bytes as f64 - load.large_ranges.iter().map(|(_, bytes)| *bytes as f64).sum::<f64>();
+            bytes += plain(load.sharded.bytes) - load.large_ranges.iter().map(|(_, bytes)| plain(*bytes)).sum::<f64>();
         }
         let average = bytes.max(0.0) / others.max(1.0);
         (reported >= dictionary.sharded_ranges() as f64).then_some(Self { known, average })
@@ -51,7 +57,7 @@ impl RangeSizes {
 
     fn of_shard(&self, dictionary: &Dictionary, shard: ShardId) -> f64 {
         let size = |range: &RangeId| match self.known.get(range) {
-            Some(bytes) => *bytes as f64,
+            Some(bytes) => *bytes,
             None if usize::from(range.0) < dictionary.sharded_ranges() => self.average,
             None => 0.0,
         };
@@ -65,6 +71,18 @@ struct NodeMemory {
     limit: u64,
     /// Its memory in use, over that of its keys. None if it has none.
     overhead: Option<f64>,
+    compresses: bool,
+    /// How far its data can be compressed. None if it has not tried.
+    ratio: Option<f64>,
+}
+
+impl NodeMemory {
+    fn of(load: &NodeLoad) -> Self {
+        let compresses = load.compression.is_on;
+        let has_tried = compresses && load.memory_limit > 0 && load.memory_used > load.memory_limit / 2;
+        let ratio = load.compression_ratio().or(has_tried.then_some(1.0));
+        Self { limit: load.memory_limit, overhead: None, compresses, ratio }
+    }
 }
 
 /// The last known figures. They outlast a gap in the reports, which must not let a waiting repair begin.
@@ -78,7 +96,7 @@ impl MemoryFigures {
     /// Notes that `loads` has a new report from this node.
     pub fn record(&mut self, dictionary: &Dictionary, loads: &Loads, node: NodeId) {
         let Some(load) = loads.node(node) else { return };
-        let mut memory = NodeMemory { limit: load.memory_limit, overhead: None };
+        let mut memory = NodeMemory::of(load);
         self.nodes.retain(|known, _| dictionary.member(*known).is_some());
         if memory.limit > 0 || self.has_limit() {
             self.sizes = RangeSizes::of(dictionary, loads).or(self.sizes.take());
@@ -87,7 +105,7 @@ impl MemoryFigures {
             let is_own = |replica: &Replica| replica.node == node && !dictionary.is_dead(node, replica.incarnation);
             let served = dictionary.shard_chains().filter(|(_, chain)| chain.serving().any(is_own));
             let key_bytes: f64 = served.map(|(shard, _)| sizes.of_shard(dictionary, shard)).sum();
-            memory.overhead = (key_bytes > 0.0).then(|| load.memory_used as f64 / key_bytes);
+            memory.overhead = (key_bytes > 0.0).then(|| load.plain_memory() as f64 / key_bytes);
         }
         self.nodes.insert(node, memory);
     }
@@ -102,8 +120,10 @@ impl MemoryFigures {
         let up = dictionary.drones().filter(|member| member.serves());
         let reported = up.filter_map(|member| Some((member.node.id, *self.nodes.get(&member.node.id)?)));
         let mut overheads = Vec::new();
+        let worst_ratio = self.nodes.values().filter_map(|memory| memory.ratio).reduce(f64::max).unwrap_or(1.0);
         for (node, memory) in reported {
-            room.drones.insert(node, DroneUse { limit: memory.limit, bytes: 0.0 });
+            let ratio = if memory.compresses { memory.ratio.unwrap_or(worst_ratio) } else { 1.0 };
+            room.drones.insert(node, DroneUse { limit: memory.limit, bytes: 0.0, ratio });
             overheads.extend(memory.overhead);
         }
         let Some(sizes) = &self.sizes else { return room };
@@ -135,7 +155,7 @@ impl MemoryFigures {
                 "if {} were lost, {} would need about {}, and its memory.max is {}",
                 dictionary.name_of(lost),
                 dictionary.name_of(drone),
-                show_bytes(needed as u64),
+                show_bytes((needed * room.drones[&drone].ratio) as u64),
                 show_bytes(room.drones[&drone].limit)
             )
         };
@@ -162,12 +182,14 @@ impl MemoryFigures {
 struct DroneUse {
     limit: u64,
     bytes: f64,
+    /// The memory that one plain byte takes on this drone.
+    ratio: f64,
 }
 
 impl DroneUse {
-    /// The part of the limit that so many bytes take. Zero without a limit.
+    /// The part of the limit that so many plain bytes take. Zero without a limit.
     fn fill(&self, bytes: f64) -> f64 {
-        if self.limit == 0 { 0.0 } else { bytes / self.limit as f64 }
+        if self.limit == 0 { 0.0 } else { bytes * self.ratio / self.limit as f64 }
     }
 }
 
@@ -215,11 +237,44 @@ impl Room {
 
 #[cfg(test)]
 mod tests {
+    use keyval_types::Instant;
+
     use super::*;
+    use crate::groups::{CompressionLoad, ShardedLoad};
+    use crate::ownership::tests::test_mesh::TestMesh;
+    use crate::spread::Spread;
+
+    /// Whether a shard of 2,000 plain bytes, which its head stores in 800, fits an empty drone.
+    fn fit_of_compressed_shard(memory_limit: u64, is_on: bool) -> Fit {
+        let dictionary = TestMesh::with_load_reports(Spread::Never, 3, 2).dictionary;
+        let head = dictionary.chain_of(Dictionary::PACKED_SHARD).head().unwrap().node;
+        let spare = (1..=3).map(NodeId).find(|node| dictionary.replica_counts(*node).held == 0).unwrap();
+        let of_head = NodeLoad {
+            memory_limit: 1_000,
+            memory_used: 800,
+            sharded: ShardedLoad { ranges: dictionary.sharded_ranges() as _, keys: 1, bytes: 800, commands: 0 },
+            compression: CompressionLoad { is_on: true, saved_bytes: 1_200, compressible_bytes: 0 },
+            ..NodeLoad::default()
+        };
+        let compression = CompressionLoad { is_on, ..CompressionLoad::default() };
+        let mut loads = Loads::default();
+        let mut figures = MemoryFigures::default();
+        for (node, load) in [(head, of_head), (spare, NodeLoad { memory_limit, compression, ..NodeLoad::default() })] {
+            loads.record(Instant(0), node, load);
+            figures.record(&dictionary, &loads, node);
+        }
+        figures.room(&dictionary, true).fit(Dictionary::PACKED_SHARD, spare)
+    }
+
+    #[test]
+    fn a_drone_that_does_not_compress_needs_the_plain_size_of_a_copy() {
+        assert_eq!([800, 900].map(|limit| fit_of_compressed_shard(limit, true)), [Fit::No, Fit::Yes]);
+        assert_eq!([2_000, 2_200].map(|limit| fit_of_compressed_shard(limit, false)), [Fit::No, Fit::Yes]);
+    }
 
     /// Whether a copy fits a drone beside one other drone. All sizes are percentages of the limit.
     fn fit(copy: f64, used: f64, used_by_other: f64) -> Fit {
-        let drone = |bytes| DroneUse { limit: 100, bytes };
+        let drone = |bytes| DroneUse { limit: 100, bytes, ratio: 1.0 };
         let room = Room {
             drones: BTreeMap::from([(NodeId(1), drone(used)), (NodeId(2), drone(used_by_other))]),
             shards: BTreeMap::from([(Dictionary::PACKED_SHARD, copy)]),

@@ -2,13 +2,15 @@
 //!
 //! Only growth that lasts is extrapolated, so one large value spreads nothing. A burst that is too
 //! fast for that runs into the limit, where its writes wait for the spread (see [`super::Prospect`]).
+//!
+//! Compression comes before a spread, so what a node is about to free by it does not count.
 
 use std::collections::VecDeque;
 
 use keyval_types::{Database, Instant};
 
 use crate::dictionary::Dictionary;
-use crate::groups::{Loads, show_bytes};
+use crate::groups::{Loads, NodeLoad, show_bytes};
 use crate::memory_rules::Scope;
 
 /// The growth is the median of this many reports.
@@ -34,12 +36,50 @@ const DUE: Threshold = Threshold { always_from: 0.95, growing_from: 2.0 / 3.0, l
 /// Leaves operators time to react, and the commander time to learn key groups.
 const NEAR: Threshold = Threshold { always_from: 0.8, growing_from: 0.5, lead_seconds: 60.0 };
 
+/// Compression is substantial if it leaves at most this part of the data.
+const SUBSTANTIAL_RATIO: f64 = 0.75;
+
+/// Replaces `growing_from` while compression is substantial, so that a bulk load that fits when it
+/// is compressed leaves the mesh packed.
+const COMPRESSED_GROWING_FROM: f64 = 0.9;
+
 /// A memory limit that spreading relieves, with the bytes that the fullest node counts toward it.
-/// These are the figures by which the nodes enforce the limit, so a full node is never overlooked.
+/// These are the figures by which the nodes enforce the limit, so a node that stays full is never
+/// overlooked.
 #[derive(Clone, Copy)]
 struct LimitUse {
     used: u64,
     limit: u64,
+    /// Whether that node compresses substantially.
+    compresses: bool,
+    /// What compression would free on that node, if it is off and worth turning on.
+    forgone_bytes: Option<u64>,
+}
+
+impl LimitUse {
+    /// `counted` gives the bytes that a node counts toward the limit now.
+    fn of_fullest(loads: &Loads, limit: u64, counted: impl Fn(&NodeLoad) -> u64) -> Option<Self> {
+        let of_node = |load: &NodeLoad| {
+            let compression = load.compression;
+            Self {
+                used: counted(load).saturating_sub(compression.pending_bytes()),
+                limit,
+                compresses: compression.is_on && load.compression_ratio().is_some_and(|it| it <= SUBSTANTIAL_RATIO),
+                forgone_bytes: compression
+                    .is_worth_turning_on(load.memory_used)
+                    .then_some(compression.compressible_bytes),
+            }
+        };
+        loads.nodes().map(|(_, load)| of_node(load)).max_by_key(|usage| usage.used)
+    }
+
+    fn describe(&self) -> String {
+        let size = format!("its data takes {} of a memory limit of {}", show_bytes(self.used), show_bytes(self.limit));
+        match self.forgone_bytes {
+            Some(bytes) => format!("{size} (memory.compress is off, and would free about {})", show_bytes(bytes)),
+            None => size,
+        }
+    }
 }
 
 /// The recent growth toward one limit.
@@ -94,16 +134,17 @@ impl MemoryWatch {
 
     fn reason(&self, threshold: &Threshold, dictionary: &Dictionary, loads: &Loads) -> Option<String> {
         self.0.iter().zip(limits(dictionary, loads)).find_map(|(growth, usage)| {
-            let LimitUse { used, limit } = usage?;
+            let usage = usage?;
+            let LimitUse { used, limit, .. } = usage;
+            let growing_from = if usage.compresses { COMPRESSED_GROWING_FROM } else { threshold.growing_from };
             let part = used as f64 / limit as f64;
             let rate = growth.per_second();
             let seconds = START_SECONDS + used as f64 / MOVED_BYTES_PER_SECOND + threshold.lead_seconds;
-            let will_fill = part >= threshold.growing_from && used as f64 + rate as f64 * seconds >= limit as f64;
-            let size = || format!("its data takes {} of a memory limit of {}", show_bytes(used), show_bytes(limit));
+            let will_fill = part >= growing_from && used as f64 + rate as f64 * seconds >= limit as f64;
             if will_fill && rate > 0 {
-                Some(format!("{}, and grows by {} a second", size(), show_bytes(rate)))
+                Some(format!("{}, and grows by {} a second", usage.describe(), show_bytes(rate)))
             } else {
-                (part >= threshold.always_from).then(size)
+                (part >= threshold.always_from).then(|| usage.describe())
             }
         })
     }
@@ -117,13 +158,13 @@ fn limits(dictionary: &Dictionary, loads: &Loads) -> [Option<LimitUse>; 2] {
 /// count toward it. The size of the shard's keys is the fresher figure in a burst.
 fn node_limit(loads: &Loads) -> Option<LimitUse> {
     let limit = loads.nodes().map(|(_, load)| load.memory_limit).filter(|limit| *limit > 0).min()?;
-    let key_bytes = loads.range(Dictionary::PACKED_SHARD.first_range()).map_or(0, |figures| figures.bytes);
-    let used = loads.nodes().map(|(_, load)| load.memory_used).fold(key_bytes, u64::max);
-    Some(LimitUse { used, limit })
+    let key_bytes = |load: &NodeLoad| load.packed.map_or(0, |packed| packed.total.bytes);
+    LimitUse::of_fullest(loads, limit, |load| load.memory_used.max(key_bytes(load)))
 }
 
 /// The limit of database 0, the only one that can be divided.
 fn database_limit(dictionary: &Dictionary, loads: &Loads) -> Option<LimitUse> {
-    let limit = dictionary.memory_rules().get(Scope::Database(Database::ZERO))?.limit?;
-    Some(LimitUse { used: loads.most_in_database_zero(), limit })
+    let scope = Scope::Database(Database::ZERO);
+    let limit = dictionary.memory_rules().get(scope)?.limit?;
+    LimitUse::of_fullest(loads, limit, |load| load.bytes_in(scope))
 }

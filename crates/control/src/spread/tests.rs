@@ -8,7 +8,7 @@ use keyval_types::{Database, Instant, NodeId, RangeId};
 use super::{Decision, Spread, Spreader};
 use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
-use crate::groups::{Loads, NodeLoad, PackedLoad, RangeLoad};
+use crate::groups::{CompressionLoad, Loads, NodeLoad, PackedLoad, RangeLoad};
 use crate::memory_rules::{MemoryRule, Scope, ScopeUsage};
 use crate::ownership::tests::test_mesh::{RANGES, TestMesh};
 
@@ -24,6 +24,7 @@ struct Second {
     cpu_ms: u64,
     cluster_port: u64,
     pinned: u64,
+    compression: CompressionLoad,
 }
 
 fn holding(mebibytes: u64) -> Second {
@@ -85,6 +86,7 @@ impl Commander {
             memory_limit: self.memory_limit,
             memory_used: second.bytes + second.index_bytes,
             packed: Some(self.head),
+            compression: second.compression,
             ..NodeLoad::default()
         };
         self.loads.record(now, NodeId(1), load);
@@ -147,6 +149,31 @@ fn the_faster_a_mesh_grows_the_earlier_it_spreads() {
 fn memory_spreads_only_a_mesh_that_may_spread_and_would_gain() {
     assert_eq!(Commander::new(Spread::Never, 3, 100).run(10, |_| holding(100)), []);
     assert_eq!(Commander::new(Spread::Auto, 2, 100).run(10, |_| holding(100)), []);
+}
+
+#[test]
+fn a_node_that_is_about_to_compress_spreads_nothing() {
+    let decide = |is_on| {
+        let compression = CompressionLoad { is_on, saved_bytes: 0, compressible_bytes: 60 * MIB };
+        Commander::new(Spread::Auto, 3, 100).step(Second { compression, ..holding(100) })
+    };
+    assert!(decide(true).is_none());
+    let Some(Decision::SpreadUrgently(reason)) = decide(false) else { panic!("the mesh stays packed") };
+    assert!(reason.contains("memory.compress is off, and would free about 60.0 MiB"), "{reason}");
+}
+
+#[test]
+fn the_growth_of_compressed_data_counts_only_close_to_the_limit() {
+    let run = |end: u64, saved_percent: u64| {
+        Commander::new(Spread::Auto, 3, 1_000).run(20, |number| {
+            let second = holding((number * 100).min(end));
+            let saved_bytes = second.bytes * saved_percent / 100;
+            Second { compression: CompressionLoad { is_on: true, saved_bytes, compressible_bytes: 0 }, ..second }
+        })
+    };
+    assert_eq!(run(850, 150), [(8, "announce")]);
+    assert_eq!(run(920, 150), [(8, "announce"), (9, "spread urgently")]);
+    assert_eq!(run(850, 5), [(5, "announce"), (7, "spread urgently")]);
 }
 
 #[test]

@@ -71,6 +71,37 @@ pub struct NodeLoad {
     /// 0.5.0 neither sends nor reads it.
     #[serde(skip_serializing_if = "is_zero")]
     pub cluster_port_commands: u64,
+    /// Release 0.5.0, which compresses nothing, neither sends nor reads it.
+    #[serde(skip_serializing_if = "CompressionLoad::is_unused")]
+    pub compression: CompressionLoad,
+}
+
+/// What compression does for the memory of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CompressionLoad {
+    /// False if `memory.compress` is off.
+    pub is_on: bool,
+    /// How much more the data would take if it were plain.
+    pub saved_bytes: u64,
+    /// About how much compression has yet to free, or would free if it were on.
+    pub compressible_bytes: u64,
+}
+
+impl CompressionLoad {
+    fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The bytes that the node will free by itself.
+    pub fn pending_bytes(&self) -> u64 {
+        if self.is_on { self.compressible_bytes } else { 0 }
+    }
+
+    /// Whether compression is off, and would free a fifth or more of `used` bytes.
+    pub fn is_worth_turning_on(&self, used: u64) -> bool {
+        !self.is_on && self.compressible_bytes > used / 5
+    }
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -116,6 +147,24 @@ pub struct ShardedLoad {
 }
 
 impl NodeLoad {
+    /// What `memory_used` would be without compression.
+    pub fn plain_memory(&self) -> u64 {
+        self.memory_used.saturating_add(self.compression.saved_bytes)
+    }
+
+    /// The size of the node's data with all compression done, over its plain size. None if no
+    /// saving is known.
+    pub fn compression_ratio(&self) -> Option<f64> {
+        let compressed = self.memory_used.saturating_sub(self.compression.compressible_bytes);
+        (1..self.plain_memory()).contains(&compressed).then(|| compressed as f64 / self.plain_memory() as f64)
+    }
+
+    /// The part of `memory_used` that a scope takes.
+    pub fn bytes_in(&self, scope: Scope) -> u64 {
+        let parts = self.scopes.iter().filter(|(listed, _)| *listed == scope);
+        parts.map(|(_, usage)| usage.bytes).fold(0, u64::saturating_add)
+    }
+
     /// Fills in all ranges that the node heads, in a mesh with this many sharded ranges.
     pub fn set_ranges(&mut self, ranges: Vec<RangeLoad>, sharded_ranges: usize) {
         let (sharded, others): (Vec<RangeLoad>, Vec<RangeLoad>) =

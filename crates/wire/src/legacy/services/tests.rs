@@ -52,6 +52,7 @@ fn load() -> NodeLoad {
         packed: None,
         large_ranges: Vec::new(),
         cluster_port_commands: 0,
+        compression: Default::default(),
     }
 }
 
