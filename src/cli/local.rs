@@ -243,6 +243,8 @@ mod tests {
             asking: &[],
             idle_meshes: &[],
             security_problems: &[],
+            data_size: None,
+            notices: &[],
             tls: None,
             skewed_clocks: &Default::default(),
             chronicle: &chronicle,

@@ -10,6 +10,7 @@ use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
 use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, View};
+use keyval_control::data_size::DataSize;
 use keyval_control::memory_rules::Scope;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
@@ -62,6 +63,7 @@ struct Input<'a> {
     view: &'a View,
     facts: &'a NodeStats,
     totals: ClientTotals,
+    size: Option<&'a DataSize>,
     /// The database that the client has selected.
     database: Database,
 }
@@ -99,8 +101,19 @@ pub fn reports_keyspace(spec: &Spec, arguments: &[Bytes]) -> bool {
 
 /// Runs `INFO`.
 pub fn info_with_totals(state: &ConnectionState, view: &View, arguments: &[Bytes], totals: ClientTotals) -> Reply {
+    info_with_size(state, view, arguments, totals, None)
+}
+
+/// Runs `INFO`, with the fields about compression if `size` is given.
+pub fn info_with_size(
+    state: &ConnectionState,
+    view: &View,
+    arguments: &[Bytes],
+    totals: ClientTotals,
+    size: Option<&DataSize>,
+) -> Reply {
     let none = NodeStats::default();
-    let input = Input { view, facts: view.facts.as_deref().unwrap_or(&none), totals, database: state.database };
+    let input = Input { view, facts: view.facts.as_deref().unwrap_or(&none), totals, size, database: state.database };
     let mut text = String::new();
     for (name, is_default, write) in SECTIONS {
         if selects(arguments, name, is_default) {
@@ -173,7 +186,7 @@ fn clients(&Input { facts, totals, .. }: &Input<'_>, text: &mut String) {
     );
 }
 
-fn memory(&Input { view, facts, database, .. }: &Input<'_>, text: &mut String) {
+fn memory(&Input { view, facts, size, database, .. }: &Input<'_>, text: &mut String) {
     let scripts = view.published.as_ref().map(|published| published.dictionary.scripts.clone()).unwrap_or_default();
     let peak = facts.peak_bytes.max(facts.used_bytes);
     let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64);
@@ -209,6 +222,13 @@ fn memory(&Input { view, facts, database, .. }: &Input<'_>, text: &mut String) {
         "allocator_frag_bytes": facts.fragmented_bytes,
         "active_defrag_running": u8::from(facts.is_defragmenting),
     );
+    if let Some(size) = size {
+        lines!(text,
+            "memory_compress": size.compress,
+            "used_memory_dataset_plain": size.plain_bytes,
+            "used_memory_compressible": size.compressible_bytes,
+        );
+    }
     memory_rules(view, text);
 }
 

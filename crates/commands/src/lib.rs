@@ -78,7 +78,7 @@ pub use database::{Layout, plan_in};
 pub use deprecated::{Scope, execute};
 pub use fan_out::Reach;
 #[doc(hidden)]
-pub use info::{ClientTotals, info_with_totals};
+pub use info::{ClientTotals, info_with_size, info_with_totals};
 use keyval_engine::commands::glob;
 pub use keyval_engine::commands::{Executed, KeyMap, errors};
 #[allow(deprecated)]

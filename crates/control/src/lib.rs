@@ -11,6 +11,7 @@ use keyval_types::{Instant, Now};
 pub mod availability;
 pub mod backups;
 pub mod compatibility;
+pub mod data_size;
 pub mod deprecated;
 pub mod dictionary;
 pub mod election;

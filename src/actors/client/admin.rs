@@ -27,6 +27,7 @@ use crate::actors::control::{groups, reports};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::backups;
+use crate::actors::state::data_size;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
 use crate::actors::state::node::Node;
 use crate::actors::state::security;
@@ -158,6 +159,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         doing: warning.advice,
     }));
     node_problems.extend(resident_memory_problem(node));
+    let size = data_size::of(node);
     read(&mesh::View {
         now: node.now(),
         me: &node.me,
@@ -171,6 +173,8 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         asking,
         idle_meshes: &node.health.idle_meshes.get(),
         security_problems: &node_problems,
+        data_size: Some(&size),
+        notices: &data_size::notices(node, &size),
         tls: node.tls.as_deref().map(security::tls_status).as_ref(),
         skewed_clocks: &node.health.clocks.get().skewed,
         chronicle: &chronicle,

@@ -6,9 +6,10 @@ use actix_rt::time::timeout;
 use keyval_control::spread::Spread;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
+use keyval_types::CompressionMode;
 
 use super::pin_zero;
-use crate::actors::control::groups::{check_packed_fit, check_room};
+use crate::actors::control::groups::{check_packed_fit, check_plain_fit, check_room};
 use crate::actors::state::node::Node;
 use keyval_control::operations::{DEFAULT, OVERRIDABLE};
 
@@ -19,6 +20,11 @@ const MAX_WAIT: Duration = Duration::from_secs(2);
 /// may be behind.
 pub(super) async fn check(node: &Node, order: &MeshOrder) -> Result<(), String> {
     let MeshOrder::Admin(Order::Configure { key, value }) = order else { return Ok(()) };
+    if let Some(published) = node.published()
+        && node.settings.compression_after(&published.dictionary, key, value) == Some(CompressionMode::Off)
+    {
+        check_plain_fit(node, &published.dictionary).await?;
+    }
     if OVERRIDABLE.contains(&key.as_str()) && value != DEFAULT {
         return check_override(node, key, value);
     }

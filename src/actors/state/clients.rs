@@ -13,7 +13,7 @@ use keyval_commands::client_list::{self, ClientUsage};
 use keyval_commands::connection::{self, CommandOutcome};
 use keyval_commands::statistics::error_code;
 use keyval_commands::view::{ClientInfo, ConnectionState, PortKind, View};
-use keyval_commands::{ClientTotals, Spec, info_with_totals};
+use keyval_commands::{ClientTotals, Spec};
 use keyval_messages::client::Reply;
 use keyval_types::{Instant, NodeId};
 
@@ -365,7 +365,6 @@ impl Clients {
         let outcome: CommandOutcome = match spec.name {
             "client|info" => client_list::info(state, view, usage(caller)).into(),
             "client|list" => client_list::list(caller, view, arguments, usage).into(),
-            "info" => info_with_totals(state, view, arguments, self.totals()).into(),
             _ => connection::run(state, view, spec, arguments),
         };
         match outcome.action {
@@ -377,7 +376,7 @@ impl Clients {
         }
     }
 
-    fn totals(&self) -> ClientTotals {
+    pub fn totals(&self) -> ClientTotals {
         ClientTotals { watching: self.watching.load(Ordering::Relaxed), ..lock(&self.waits).totals() }
     }
 }

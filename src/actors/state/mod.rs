@@ -19,6 +19,7 @@ pub mod clients;
 pub mod connections;
 pub mod cursors;
 pub mod data_flow;
+pub mod data_size;
 pub mod flush_news;
 pub mod flushes;
 pub mod groups;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use keyval_commands::cluster::has_single_head;
-use keyval_commands::connection::{self, Need};
-use keyval_commands::view::{Identity, NodeStats, PortKind, View};
-use keyval_commands::{Spec, sentinel};
+use keyval_commands::connection::{self, CommandOutcome, Need};
+use keyval_commands::view::{ConnectionState, Identity, NodeStats, PortKind, View};
+use keyval_commands::{Spec, info_with_size, sentinel};
 use keyval_control::compatibility::Compatibility;
 use keyval_control::election::Published;
 use keyval_control::spread::Spread;
@@ -13,10 +14,27 @@ use keyval_settings::Settings;
 use keyval_types::NodeId;
 
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::data_size;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
 use keyval_control::operations::READ_ONLY;
+
+impl Node {
+    /// Runs a connection command, with what the node knows beyond the view.
+    pub fn run_command(
+        &self,
+        state: &mut ConnectionState,
+        view: &View,
+        spec: &Spec,
+        arguments: &[Bytes],
+    ) -> CommandOutcome {
+        match spec.name {
+            "info" => info_with_size(state, view, arguments, self.clients.totals(), Some(&data_size::of(self))).into(),
+            _ => self.clients.run(state, view, spec, arguments),
+        }
+    }
+}
 
 /// The view for a command of the client with this id. `published` is the caller's snapshot of the mesh.
 pub fn view_for(node: &Node, spec: &Spec, client: u64, port: PortKind, published: Option<&Arc<Published>>) -> View {

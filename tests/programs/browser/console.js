@@ -77,6 +77,7 @@ async function withReplies(page, apiPath, change, use) {
 async function seeNodePage(page) {
   await open(page, "node-4");
   await see(region(page, "Node"), "node-4");
+  await see(region(page, "Compression"), /^(auto|off)$/);
   await see(region(page, "Disk"), /\d [KMGT]iB/);
   await see(region(page, "Archive"), /^(behind|through|This node has no archive\.)$/);
   await see(region(page, "Clients"), /^\d+ of [\d,]+$/);

@@ -52,6 +52,8 @@ impl View<'_> {
             asking: self.asking,
             idle_meshes: self.idle_meshes,
             security_problems: self.security_problems,
+            data_size: None,
+            notices: &[],
             tls: self.tls,
             skewed_clocks: self.skewed_clocks,
             chronicle: self.chronicle,

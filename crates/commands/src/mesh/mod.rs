@@ -26,6 +26,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use keyval_control::backups::{BackupStatus, FullStatus};
+use keyval_control::data_size::DataSize;
 use keyval_control::deprecated::reserved_setting;
 use keyval_control::election::Published;
 use keyval_control::event_log::EventLog;
@@ -90,6 +91,10 @@ pub struct View<'a> {
     pub idle_meshes: &'a [MeshId],
     /// What is wrong with this node's peer authentication or certificate.
     pub security_problems: &'a [Problem],
+    /// The size of this node's data.
+    pub data_size: Option<&'a DataSize>,
+    /// Advice about this node, which does not count among the problems.
+    pub notices: &'a [Problem],
     /// This node's TLS state, if it has a certificate.
     pub tls: Option<&'a TlsStatus>,
     /// The nodes whose wall clocks are far from the commander's, and by how many milliseconds each is ahead.
@@ -242,7 +247,8 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
                 shards,
                 search_indexes,
                 followers,
-                notices: incidents::notices(view),
+                notices: [&incidents::notices(view), view.notices].concat(),
+                memory: view.data_size.cloned(),
             })
         }
         (b"NODES", []) => json(&describe::nodes_with_shards(view)),

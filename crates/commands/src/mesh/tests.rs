@@ -134,6 +134,8 @@ impl World {
             asking: &[],
             idle_meshes: &[],
             security_problems: &[],
+            data_size: None,
+            notices: &[],
             tls: None,
             skewed_clocks: &self.skewed_clocks,
             chronicle: &self.chronicle,

@@ -6,6 +6,7 @@ use keyval_messages::status::{Problem, Status};
 use serde::{Deserialize, Serialize};
 
 use super::{Attempt, Completed, Failure, Plan, Schedule};
+use crate::data_size::DataSize;
 use crate::dictionary::Dictionary;
 use crate::election::Published;
 use crate::operations::FollowerStatus;
@@ -39,10 +40,13 @@ pub struct FullStatus {
     /// The continuous backup and the mirrors.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followers: Vec<FollowerStatus>,
-    /// Recent losses and flushes, and a failing webhook. They are not among the problems, because
+    /// Recent losses and flushes, a failing webhook, and advice. They are not among the problems, because
     /// released tools hold a rolling restart for any problem that they do not know.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<Problem>,
+    /// The data of the asked node. Absent before release 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<DataSize>,
 }
 
 /// The state of the scheduled backups. Times are Unix milliseconds.

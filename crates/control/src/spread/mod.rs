@@ -101,3 +101,8 @@ pub(crate) fn has_drones_to_spread_over(dictionary: &Dictionary) -> bool {
 pub(crate) fn gains_memory_by_spreading(dictionary: &Dictionary) -> bool {
     usable_drones(dictionary) > usize::from(dictionary.settings.factor)
 }
+
+/// Whether the mesh would spread if it reached a memory limit.
+pub fn spreads_when_full(dictionary: &Dictionary) -> bool {
+    dictionary.may_spread() && gains_memory_by_spreading(dictionary)
+}

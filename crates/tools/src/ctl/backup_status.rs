@@ -1,4 +1,4 @@
-//! The lines of `keyval ctl status` about the backups and the mirrors.
+//! The lines of `keyval ctl status` about the memory, the backups and the mirrors.
 
 use indicatif::HumanBytes;
 use keyval_control::backups::{Attempt, BackupStatus, Completed, FullStatus, describe_span, describe_time};
@@ -7,10 +7,13 @@ use super::render;
 use keyval_os::output::escape_field;
 
 /// The status, with the backups after its other facts and before its problems.
-pub(super) fn render(FullStatus { status, backup, shards, followers, notices, .. }: &FullStatus) -> String {
+pub(super) fn render(FullStatus { status, backup, shards, followers, notices, memory, .. }: &FullStatus) -> String {
     let mut status = status.clone();
     status.problems.extend_from_slice(notices);
-    let text = render::status(&status, shards.as_ref());
+    let mut text = render::status(&status, shards.as_ref());
+    if let Some(size) = memory.as_ref().filter(|size| size.stored_bytes > 0) {
+        text = text.replacen("\n\n", &format!("\nmemory     {}\n\n", escape_field(&size.describe())), 1);
+    }
     let following: String =
         followers.iter().map(|it| format!("\nfollower   {}", escape_field(&it.describe()))).collect();
     let text = text.replacen("\n\n", &format!("{following}\n\n"), 1);

@@ -183,7 +183,7 @@ impl Session {
             self.core.node.sentinel.record(arguments.get(2));
         }
         let view = self.core.connection.view(&self.core.node, spec);
-        let ran = self.core.node.clients.run(&mut self.core.connection.state, &view, spec, arguments);
+        let ran = self.core.node.run_command(&mut self.core.connection.state, &view, spec, arguments);
         self.core.statistics.set_client(&self.core.connection.state.name, self.core.connection.database());
         self.core.closing |= ran.close;
         ran.action.into_iter().for_each(|action| control::perform(&self.core, action));

@@ -26,7 +26,7 @@ pub(super) fn run_alone(core: &mut Core, spec: &'static Spec, arguments: Command
     core.worker.count_now();
     let view = core.connection.view(&core.node, spec);
     let CommandOutcome { reply, action, .. } =
-        core.node.clients.run(&mut core.connection.state, &view, spec, &arguments);
+        core.node.run_command(&mut core.connection.state, &view, spec, &arguments);
     let reply = discovery::adapt_reply(core, spec, reply);
     let Some(Action::Server(action)) = action else { return core.reply(reply) };
     match server_actions::start(&core.node, action) {

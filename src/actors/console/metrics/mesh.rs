@@ -8,6 +8,7 @@ use keyval_control::availability::Availability;
 use keyval_control::election::Published;
 
 use super::output::Output;
+use crate::actors::state::data_size;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
 
@@ -25,6 +26,9 @@ fn data(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Result {
     let memory = &node.effective_settings().memory;
     out.gauge("keys", "Keys in the ranges that this node heads.", facts.keys)?;
     out.gauge("keyspace_bytes", "Estimated size of the keys and values on this node.", facts.dataset_bytes)?;
+    let size = data_size::of(node);
+    out.gauge("keyspace_plain_bytes", "Size of the keys and values without compression.", size.plain_bytes)?;
+    out.gauge("keyspace_compressible_bytes", "Estimated memory that compression could free.", size.compressible_bytes)?;
     out.gauge("memory_used_bytes", "Estimated memory used by keys, values and recent writes.", facts.used_bytes)?;
     out.gauge("memory_max_bytes", "Memory limit for keys and values; 0 means no limit.", memory.max)?;
     out.flag("memory_evicts", "1 if memory.policy or a memory rule evicts keys at the limit.", node.evicts())?;

@@ -1,5 +1,5 @@
-//! Estimates whether the drones have the memory for further replicas of every range, or for one
-//! packed shard.
+//! Estimates whether the drones have the memory for further replicas of every range, for one packed
+//! shard, or for their data without compression.
 
 use futures_util::future::join_all;
 use keyval_control::dictionary::Dictionary;
@@ -66,6 +66,26 @@ pub async fn check_packed_fit(node: &Node, dictionary: &Dictionary) -> Result<()
         )),
         _ => Ok(()),
     }
+}
+
+/// Refuses to turn compression off if a drone's plain data would exceed its memory limit. A silent
+/// drone is no obstacle, because values that do not fit stay compressed.
+pub async fn check_plain_fit(node: &Node, dictionary: &Dictionary) -> Result<(), String> {
+    let drones: Vec<&Member> = dictionary.drones().filter(|drone| drone.serves()).collect();
+    let asked = drones.iter().map(|drone| exchange::call(node, drone.node.id, GetLoad));
+    for (drone, load) in drones.iter().zip(join_all(asked).await) {
+        let Some(load) = load else { continue };
+        let would_grow = load.compression.is_on && load.compression.saved_bytes > 0;
+        if would_grow && load.memory_limit > 0 && load.plain_memory() > load.memory_limit {
+            return Err(format!(
+                "with memory.compress off, the data needs about {} on {}, whose memory.max is {}; raise that limit, or delete keys",
+                show_bytes(load.plain_memory()),
+                drone.node.name,
+                show_bytes(load.memory_limit)
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The memory of one replica of every range. The heads' keys give too little, because replicas have overhead, and so does the

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::{INTERVAL, exchange};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::data_size;
 use crate::actors::state::messages::SampleGroups;
 use crate::actors::state::node::Node;
 
@@ -38,6 +39,7 @@ pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool)
         memory_limit: if node.me.role == Role::Drone { limit } else { 0 },
         memory_used: node.sum(|stats| &stats.held),
         workers: node.workers,
+        compression: data_size::compression(node),
         cluster_port_commands: node.activity.workers.iter().map(|worker| worker.cluster_port_commands()).sum(),
         ..NodeLoad::default()
     };

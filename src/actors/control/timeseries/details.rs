@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::sampler::highest;
 use crate::actors::state::activity::command_stats;
+use crate::actors::state::data_size;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
 
@@ -33,6 +34,7 @@ pub fn own(node: &Node) -> Value {
             "total_bytes": disk.total_bytes,
             "problem": node.health.journal_error.get(),
         },
+        "memory": data_size::of(node),
         "archive": archive,
         "clients": {
             "connected": facts.clients,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use keyval_commands::view::Identity;
 use keyval_control::compatibility::Compatibility;
 use keyval_control::dictionary::Dictionary;
+use keyval_control::operations::DEFAULT;
 use keyval_control::redis_version::RedisVersion;
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_machines::own_limits::OwnLimits;
@@ -83,6 +84,25 @@ impl NodeSettings {
     /// `memory.compress` in effect. Until the node has a dictionary, that is its own value.
     pub fn compression(&self) -> CompressionMode {
         CompressionMode::ALL[self.compression.load(Ordering::Relaxed)]
+    }
+
+    /// This node's `memory.compress` after an operator's change of a mesh-wide setting. None if the
+    /// change does not decide it, or is invalid.
+    pub fn compression_after(&self, dictionary: &Dictionary, key: &str, value: &str) -> Option<CompressionMode> {
+        match key {
+            CompressionMode::KEY if value == DEFAULT => Some(self.memory_compress),
+            CompressionMode::KEY => {
+                let mut changed = AllSettings::default();
+                changed.set(key, value).ok()?;
+                Some(changed.memory_compress)
+            }
+            Compatibility::KEY if !dictionary.operations().overrides().contains_key(CompressionMode::KEY) => {
+                let compatibility: Compatibility = value.parse().ok()?;
+                let mode = self.variants[compatibility as usize].settings.memory_compress;
+                (mode != self.memory_compress).then_some(mode)
+            }
+            _ => None,
+        }
     }
 
     /// The reported Redis version as a number, which every script gets.

@@ -147,7 +147,7 @@ impl Server for ScriptServer {
                 let view = view_for(&self.node, spec, 0, PortKind::Plain, self.node.observed().as_ref());
                 let mut state = ConnectionState::new(0, false);
                 state.database = database;
-                let outcome = self.node.clients.run(&mut state, &view, spec, &arguments);
+                let outcome = self.node.run_command(&mut state, &view, spec, &arguments);
                 // A script may run several times, and an action could not be rolled back.
                 outcome.action.is_none().then_some(outcome.reply)
             }

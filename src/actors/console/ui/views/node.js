@@ -26,7 +26,7 @@ export function nodePage({ id = mesh.data.status.me.id }) {
     (member || data) && identity(member ?? data, member, report),
     member && data?.error && notice("warn", `There are no current figures: ${data.error}.`),
     report && tiles(activity.data?.nodes.get(member.id)),
-    report && h("div.charts", {}, disk(report.disk), archive(report.archive), clients(report.clients)),
+    report && h("div.charts", {}, dataSize(report.memory), disk(report.disk), archive(report.archive), clients(report.clients)),
     periodBar(history),
     h("div.charts.node-charts", {}, charts(history.data)),
     report?.commands && commands(report.commands),
@@ -62,6 +62,18 @@ function tiles({ report, rates } = {}) {
     "Memory limit": report?.memory_max_bytes === 0 ? "None" : format.bytes(report?.memory_max_bytes),
     Resident: format.bytes(report?.memory_resident_bytes),
   });
+}
+
+/** Nodes before 0.6.0 do not report it. */
+function dataSize(size) {
+  if (!size) return null;
+  const entries = {
+    Mode: size.compress,
+    Plain: format.bytes(size.plain_bytes),
+    Stored: format.bytes(size.stored_bytes),
+    "Could be freed": format.bytes(size.compressible_bytes),
+  };
+  return card("Compression", null, facts(entries));
 }
 
 function disk({ used_bytes, total_bytes, problem }) {
