@@ -6,7 +6,7 @@
 # Most tests with real processes wait for timeouts, so the parts that only compute run beside them, at the lowest priority.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-all_parts=(cluster spread upgrade differential alone model simulation planted costs)
+all_parts=(cluster spread upgrade differential compressed alone model simulation planted costs)
 # shellcheck source=tests/suites.sh
 . tests/suites.sh
 choose_parts "$@"
@@ -22,6 +22,19 @@ quick_tests_on_a_spread_mesh() {
   KEYVAL_SPREAD=always cargo_test --test cluster -- --test-threads $((3 * $(nproc) / 2))
 }
 
+# Only a build with debug assertions obeys the variable.
+with_every_value_compressed() (
+  export KEYVAL_TEST_COMPRESS_ALL=1
+  cargo_test() { "${CARGO:-cargo}" test --locked --no-fail-fast "$@"; }
+  tests/programs/install.sh || exit
+  status=0
+  cargo_test --test offline -- commands:: || status=1
+  cargo_test --test differential || status=1
+  cargo_test --test cluster -- programs:: || status=1
+  run_ignored slow "$(nproc)" --test cluster programs:: || status=1
+  exit $status
+)
+
 count_costs() {
   make --no-print-directory build && python3 -B tests/costs --keyval "${CARGO_TARGET_DIR:-target}/release/keyval"
 }
@@ -34,12 +47,13 @@ computing_parts() {
   part costs count_costs
 }
 
-if [ "${parts[*]}" = costs ] || stage build build; then
+if [ "${parts[*]}" = costs ] || [ "${parts[*]}" = compressed ] || stage build build; then
   start_in_background computing_parts
   part cluster run_ignored slow $((3 * $(nproc) / 2)) --test cluster
   part spread quick_tests_on_a_spread_mesh
   part upgrade run_ignored upgrade 1 --test cluster
   part differential run_ignored slow 1 --test differential
+  part compressed with_every_value_compressed
   join_background
   part alone run_ignored alone 1 --test cluster
 fi

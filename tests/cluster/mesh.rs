@@ -28,6 +28,7 @@ pub use machine::wait_for_room;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 const SPREAD: &str = "KEYVAL__PLACEMENT__SPREAD";
+const COMPRESS: &str = "KEYVAL__MEMORY__COMPRESS";
 
 /// Between two looks at a whole mesh: each costs it as much as hundreds of commands.
 const GLANCE: Duration = Duration::from_millis(50);
@@ -87,6 +88,11 @@ impl Plan {
     /// The mesh is founded with this `placement.spread`.
     pub fn with_spread(self, value: &str) -> Self {
         self.with(SPREAD, value)
+    }
+
+    /// The nodes have this `memory.compress`, instead of `off`.
+    pub fn with_compression(self, mode: &str) -> Self {
+        self.with(COMPRESS, mode)
     }
 
     /// One more setting for all nodes.
@@ -400,6 +406,7 @@ impl Mesh {
             .env("KEYVAL__MESH__JOIN", join)
             .envs(IN_MEMORY)
             .envs(chosen_layout())
+            .envs(without_compression().filter(|_| !is_released_binary(&self.binary)))
             .envs(self.plan.all_workers().filter(|_| !is_released_binary(&self.binary)))
             .envs(self.plan.environment.iter().map(|(key, value)| (key, value)))
             .env("KEYVAL__REPLICATION__FACTOR", self.plan.copies.to_string())
@@ -598,6 +605,12 @@ fn chosen_layout() -> Option<(&'static str, String)> {
     std::env::var("KEYVAL_SPREAD").ok().map(|value| (SPREAD, value))
 }
 
+/// Tests fill memory limits with repetitive values, which would compress to nothing. So nodes
+/// compress only if a plan says so, or if the whole run is to compress every value.
+fn without_compression() -> Option<(&'static str, &'static str)> {
+    std::env::var_os("KEYVAL_TEST_COMPRESS_ALL").is_none().then_some((COMPRESS, "off"))
+}
+
 fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
     let output = fs::File::create(folder.join("local.out")).expect("an output file");
     let errors = output.try_clone().expect("a second handle");
@@ -608,6 +621,7 @@ fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
         .arg(folder.join("mesh"))
         .envs(IN_MEMORY)
         .envs(chosen_layout())
+        .envs(without_compression())
         .envs(plan.all_workers())
         .envs(plan.environment.iter().map(|(key, value)| (key, value)))
         .stdin(Stdio::null())

@@ -105,7 +105,7 @@ def filled(release: Release, percent: int) -> Iterator[None]:
     while fullest() < percent:
         for _ in range(32):
             keys.append(f"ballast:{len(keys)}")
-            connections[0].call("SET", keys[-1], bytes(BALLAST_BYTES))
+            connections[0].call("SET", keys[-1], os.urandom(BALLAST_BYTES))  # does not compress
     print(f"filled to {fullest():.0f} % of memory.max, with {len(keys) * BALLAST_BYTES >> 20} MiB")
     for connection in connections:
         connection.close()

@@ -113,6 +113,15 @@ impl Drop for OtherProcess {
 /// The setting that meshes get unless the environment has another value. A packed mesh would leave a node without keys.
 const SPREAD: (&str, &str) = ("placement.spread", "always");
 
+/// Meshes get this unless a part has another value, because most loads have values that would compress to nothing.
+const NO_COMPRESSION: (&str, &str) = ("memory.compress", "off");
+
+/// Whether a keyval binary refuses that setting.
+fn predates_compression(program: &Path) -> bool {
+    let help = Command::new(program).args(["ctl", "config", "set", "--help"]).output();
+    !help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains(NO_COMPRESSION.0))
+}
+
 /// Whether a keyval binary is a release without shards, which is always spread and refuses the setting.
 fn predates_shards(program: &Path) -> bool {
     let output = Command::new(program).arg("--version").output().map(|output| output.stdout).unwrap_or_default();
@@ -150,9 +159,11 @@ impl Mesh {
     ) -> Result<Self, String> {
         let mut nodes = Self::lay_out(folder, count, settings)?;
         let refuses_spread = program.is_some_and(predates_shards);
+        let refuses_compression = program.is_some_and(predates_compression);
         for node in &mut nodes {
             node.program = program.map(Path::to_owned);
             node.settings.retain(|(key, _)| !refuses_spread || key != SPREAD.0);
+            node.settings.retain(|(key, _)| !refuses_compression || key != NO_COMPRESSION.0);
         }
         Self::of_nodes(nodes, usize::from(count), copies, cores)
     }
@@ -163,7 +174,7 @@ impl Mesh {
         let mut nodes = layout::lay_out(all, free.ok_or("cannot find free ports")?, &folder.path().join(fresh_name()))?;
         let own = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         let spread = std::env::var_os("KEYVAL__PLACEMENT__SPREAD").is_none().then_some(SPREAD);
-        let settings = [&[("archive.mode", "off")], spread.as_slice(), settings].concat();
+        let settings = [&[("archive.mode", "off"), NO_COMPRESSION], spread.as_slice(), settings].concat();
         nodes.iter_mut().for_each(|node| node.settings = settings.iter().map(own).collect());
         Ok(nodes)
     }
