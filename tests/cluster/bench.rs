@@ -51,6 +51,13 @@ fn the_resident_memory_of_a_copy_is_measured() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
+fn compression_is_measured_and_missing_records_get_a_hint() {
+    let text = measure("compression", "random values");
+    assert_has(&text, &["| 5000 random values |", "| SET of random values at the limit | 50 |", "--packages"]);
+}
+
+#[test]
 fn searches_are_measured() {
     let text = measure("search", "A tag,last page");
     assert_has(&text, &["## Search", "| A tag with one hit |", "| The last page, sorted |"]);

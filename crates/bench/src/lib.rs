@@ -10,6 +10,7 @@ mod breadth;
 mod cluster;
 mod cluster_port;
 mod compare;
+mod compression;
 mod contest;
 mod cross_range;
 mod data_types;
@@ -104,6 +105,9 @@ struct RunArguments {
     /// Compare with this other keyval binary instead of Valkey and Redis, also by user-space instructions if perf can count them.
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
+    /// An uncompressed Packages file of Debian, for the part compression. Defaults to the output of `apt-cache dumpavail`.
+    #[arg(long, value_name = "FILE")]
+    packages: Option<PathBuf>,
     /// The results file. Defaults to DATE-COMMIT.json in benches/results, or in target/bench/experiments with --filter or --baseline.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -134,6 +138,8 @@ enum RunPart {
     Memory,
     /// The resident memory of one copy in a mesh, 90 seconds after it was filled and after deletions, against a Valkey replica.
     Resident,
+    /// Two compressed copies of records and jobs against one Valkey, the misses of a full cache, and the CPU of GET and SET.
+    Compression,
     /// How fast a joining drone receives data, against Redis Cluster and a plain copy.
     Moves,
     /// How long writes pause after the commander or a drone is killed or frozen.
@@ -207,7 +213,10 @@ fn measure(arguments: &RunArguments) -> Result<(), String> {
     }
     stage.finish();
     for name in &results.missing {
-        let hint = queues::install_hint(name).unwrap_or_else(|| servers::install_hint(name));
+        let hint = match name.as_str() {
+            compression::PACKAGE_LIST => "Run `apt-get update`, or name a Packages file with --packages".to_owned(),
+            _ => queues::install_hint(name).unwrap_or_else(|| servers::install_hint(name)),
+        };
         say(format_args!("{name} is not installed, and was not measured. {hint}."));
     }
     say(format_args!("results: {}", path.display()));
@@ -228,6 +237,7 @@ impl RunPart {
             Self::Archive => archive::run(stage, results),
             Self::Memory => memory::run(stage, results),
             Self::Resident => resident::run(stage, results),
+            Self::Compression => compression::run(stage, results),
             Self::Moves => moves::run(stage, results),
             Self::Failover => failover::run(stage, results),
             Self::CrossRange => cross_range::run(stage, results),
@@ -258,6 +268,8 @@ impl Results {
             memory: Vec::new(),
             collections: Vec::new(),
             resident: Vec::new(),
+            compressed: Vec::new(),
+            cache_misses: None,
             stalls: Vec::new(),
             moves: Vec::new(),
             failovers: Vec::new(),

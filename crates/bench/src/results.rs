@@ -32,6 +32,10 @@ pub(super) struct Results {
     pub(super) collections: Vec<CollectionMemory>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) resident: Vec<ResidentCopy>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) compressed: Vec<CompressedMemory>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cache_misses: Option<CacheMisses>,
     pub(super) stalls: Vec<Stall>,
     pub(super) moves: Vec<Move>,
     pub(super) failovers: Vec<Failover>,
@@ -196,6 +200,25 @@ pub(super) struct ResidentCopy {
     /// The number of keys that were written.
     pub(super) keys: u32,
     pub(super) bytes: u64,
+}
+
+/// The resident memory of an idle mesh that compresses, and of one Valkey with the same data.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CompressedMemory {
+    pub(super) what: String,
+    pub(super) count: u32,
+    /// The two nodes that hold a copy, together.
+    pub(super) copies_bytes: u64,
+    /// The third node.
+    pub(super) spare_bytes: u64,
+    pub(super) valkey_bytes: Option<u64>,
+}
+
+/// The part of the reads that a full cache has missed.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct CacheMisses {
+    pub(super) keyval: f64,
+    pub(super) valkey: Option<f64>,
 }
 
 /// The latency of GETs while the keyspace grows.

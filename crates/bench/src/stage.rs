@@ -19,6 +19,8 @@ pub(super) struct Stage {
     pub(super) quick: bool,
     pub(super) rounds: usize,
     pub(super) measured: Duration,
+    /// The file with Debian's package records.
+    pub(super) packages: Option<PathBuf>,
     /// Another keyval binary, which takes the place of Valkey and Redis.
     baseline: Option<PathBuf>,
     counts_instructions: bool,
@@ -49,6 +51,7 @@ impl Stage {
             quick: arguments.quick,
             rounds: arguments.rounds.map_or(rounds, usize::from),
             measured: Duration::from_secs_f64(arguments.seconds.unwrap_or(seconds)),
+            packages: arguments.packages.clone(),
             baseline,
             counts_instructions,
             filter: arguments.filter.clone(),

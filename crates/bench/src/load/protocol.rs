@@ -3,6 +3,9 @@
 //! A value repeats its key's name, so each reply is known in advance and is compared instead of parsed. A wrong reply ends the run.
 
 use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
 
 /// The length of a key's name.
 pub(crate) const KEY: usize = 16;
@@ -38,6 +41,8 @@ pub(crate) struct Op {
 pub(crate) enum Codec {
     /// Commands and replies of the Redis protocol.
     Resp(Resp),
+    /// `GET` and `SET` of given values, which are encoded as bulk strings. The keys take them in turn.
+    Values(Arc<[Vec<u8>]>),
     /// Requests and replies of fixed lengths, for the echo server.
     Fixed {
         /// Sent for each command.
@@ -107,6 +112,12 @@ impl Codec {
         Self::Resp(Resp::new(value, keys))
     }
 
+    /// `GET` and `SET` of these values.
+    pub(crate) fn values(values: &[Bytes]) -> Self {
+        let encode = |value: &Bytes| [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat();
+        Self::Values(values.iter().map(encode).collect())
+    }
+
     /// The same commands, with `WAIT` in between.
     pub(crate) fn waiting(self, wait: Wait) -> Self {
         Self::Waiting(Box::new(self), wait)
@@ -116,6 +127,11 @@ impl Codec {
     pub(super) fn encode(&self, op: Op, place: usize, output: &mut Vec<u8>) {
         match self {
             Self::Resp(resp) => resp.encode(op, output),
+            Self::Values(_) if op.verb == Verb::Get => encode_key(b"*2\r\n$3\r\nGET\r\n", op.key, output),
+            Self::Values(values) => {
+                encode_key(b"*3\r\n$3\r\nSET\r\n", op.key, output);
+                output.extend_from_slice(&values[op.key as usize % values.len()]);
+            }
             Self::Fixed { request, .. } => output.extend_from_slice(request),
             Self::Template(template) => template.encode(op.key, output),
             Self::Etcd(etcd) => etcd.encode(op, output),
@@ -130,6 +146,10 @@ impl Codec {
     pub(super) fn check(&self, op: Op, place: usize, input: &[u8]) -> Result<Option<usize>, String> {
         match self {
             Self::Resp(resp) => resp.check(op, input),
+            Self::Values(values) if op.verb == Verb::Get => {
+                check_exactly(&values[op.key as usize % values.len()], input)
+            }
+            Self::Values(_) => check_exactly(b"+OK\r\n", input),
             Self::Fixed { reply, .. } => Ok((input.len() >= *reply).then_some(*reply)),
             Self::Template(template) => template.check(input),
             Self::Etcd(etcd) => etcd.check(input),

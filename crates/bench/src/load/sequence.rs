@@ -48,22 +48,13 @@ impl Sequence {
         Self::Listed(keys.iter().map(|key| Op { verb, key: *key }).collect())
     }
 
-    /// Nine reads for each write, on Zipf-distributed keys with YCSB's exponent of 0.99.
+    /// Nine reads for each write, on Zipf-distributed keys.
     pub(crate) fn mixed(keys: u32) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(1);
-        let mut sum = 0.0;
-        let sums: Vec<f64> = (1..=keys)
-            .map(|rank| {
-                sum += f64::from(rank).powf(-0.99);
-                sum
-            })
-            .collect();
+        let zipf = Zipf::new(keys);
         let op = |_| {
             let verb = if random.gen_ratio(1, 10) { Verb::Set } else { Verb::Get };
-            let drawn = random.gen_range(0.0..sum);
-            let rank = sums.partition_point(|sum| *sum <= drawn) as u64;
-            // Scatter keys of neighbouring ranks. 61 is coprime to the number of keys, so no two collide.
-            Op { verb, key: (rank * 61 % u64::from(keys)) as u32 }
+            Op { verb, key: zipf.draw(&mut random) }
         };
         Self::Random((0..RANDOM_COMMANDS).map(op).collect())
     }
@@ -85,6 +76,33 @@ impl Sequence {
                 (place < *count as usize).then(|| Op { verb: *verb, key: first + place as u32 * step })
             }
         }
+    }
+}
+
+/// A Zipf distribution of keys, with YCSB's exponent of 0.99.
+pub(crate) struct Zipf {
+    /// The cumulative weights of the ranks.
+    sums: Vec<f64>,
+}
+
+impl Zipf {
+    pub(crate) fn new(keys: u32) -> Self {
+        let mut sum = 0.0;
+        let sums: Vec<f64> = (1..=keys)
+            .map(|rank| {
+                sum += f64::from(rank).powf(-0.99);
+                sum
+            })
+            .collect();
+        Self { sums }
+    }
+
+    pub(crate) fn draw(&self, random: &mut ChaCha8Rng) -> u32 {
+        let keys = self.sums.len();
+        let drawn = random.gen_range(0.0..self.sums[keys - 1]);
+        let rank = self.sums.partition_point(|sum| *sum <= drawn);
+        // Scatter keys of neighbouring ranks. 61 is coprime to the number of keys, so no two collide.
+        (rank * 61 % keys) as u32
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod breadth;
 mod comparison;
+mod compression;
 mod cross_range;
 mod failover;
 mod format;
@@ -110,6 +111,7 @@ fn sections(runs: &[Results]) -> Vec<Section> {
         Section::text(search::section(runs)),
         failover::section(newest(runs, |run| !run.failovers.is_empty())),
         Section::text(other_parts::sections(runs)),
+        Section::text(compression::section(runs)),
         Section::text(other_parts::hardware(runs)),
     ]);
     sections

@@ -56,6 +56,7 @@ fn parts(run: &Results) -> String {
     let others = [
         ("memory", run.memory.is_empty() && run.collections.is_empty()),
         ("resident", run.resident.is_empty()),
+        (crate::compression::PART, run.compressed.is_empty() && run.cache_misses.is_none()),
         ("growth latency", run.stalls.is_empty()),
         ("moves", run.moves.is_empty()),
         ("failover", run.failovers.is_empty()),
