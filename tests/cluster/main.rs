@@ -18,6 +18,7 @@ mod client;
 mod client_control;
 mod collections;
 mod compatibility;
+mod compression;
 mod console;
 mod container;
 mod cross_range;
@@ -59,6 +60,8 @@ mod operations;
 mod ordering;
 mod orders;
 mod outage;
+#[path = "../../crates/bench/src/compression/packages.rs"]
+mod packages;
 mod paused_holder;
 mod pinned;
 mod pipelines;
