@@ -4,7 +4,10 @@ const { randomBytes, randomInt, randomUUID } = require("node:crypto");
 const { Queue } = require("bullmq");
 
 const pick = (words) => words.split(" ")[randomInt(words.split(" ").length)];
-const name = () => Array.from({ length: randomInt(2, 5) }, () => pick("an ber chi do el fa gu han is jo ka li mor na ov ri son ta")).join("");
+const name = () =>
+  Array.from({ length: randomInt(2, 5) }, () =>
+    pick("an ber chi do el fa gu han is jo ka li mor na ov ri son ta"),
+  ).join("");
 const customer = () => ({ id: randomInt(5_000_000), email: `${name()}.${name()}@example.${pick("com org net")}` });
 const item = () => ({ sku: `SKU-${randomInt(100_000)}`, quantity: randomInt(1, 5), priceCents: randomInt(99, 30_000) });
 

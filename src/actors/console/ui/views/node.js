@@ -26,7 +26,8 @@ export function nodePage({ id = mesh.data.status.me.id }) {
     (member || data) && identity(member ?? data, member, report),
     member && data?.error && notice("warn", `There are no current figures: ${data.error}.`),
     report && tiles(activity.data?.nodes.get(member.id)),
-    report && h("div.charts", {}, dataSize(report.memory), disk(report.disk), archive(report.archive), clients(report.clients)),
+    report &&
+      h("div.charts", {}, dataSize(report.memory), disk(report.disk), archive(report.archive), clients(report.clients)),
     periodBar(history),
     h("div.charts.node-charts", {}, charts(history.data)),
     report?.commands && commands(report.commands),
