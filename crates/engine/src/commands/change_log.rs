@@ -5,6 +5,7 @@
 
 mod by_range;
 mod clones;
+mod temporaries;
 
 use std::ops::Range;
 

@@ -148,6 +148,7 @@ fn split_counted(args: ArgSlice<'_>, width: usize) -> Option<(ArgSlice<'_>, ArgS
 fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let calls = admit_all(txn, args)?;
     let (mut changed_bytes, mut reply_bytes, mut replies) = (0, 0, Vec::with_capacity(calls.len()));
+    let mut streak = txn.savepoint();
     for &(database, call) in &calls {
         txn.select(database);
         let start = txn.savepoint();
@@ -163,6 +164,7 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
         if changed_bytes.max(reply_bytes) > MAX_TRANSACTION_BYTES {
             return Err(aborted(&too_large()));
         }
+        txn.forget_temporary(&mut streak, start);
         replies.push(result);
     }
     reply.reply(Reply::Array(replies));
@@ -260,6 +262,48 @@ mod tests {
         let (reply, changes) = run(&request(&["SET k v", "INCR k", "APPEND k w"]), CallRules::default());
         assert_eq!(reply, Ok(Reply::Array(vec![Reply::ok(), errors::not_an_integer(), Reply::Integer(2)])));
         assert_eq!(changes, 2);
+    }
+
+    #[test]
+    fn a_temporary_key_leaves_only_its_deletion() {
+        let fill = "SETRANGE k 5000 v";
+        let lines = [&[fill][..], &["COPY k t", "SETBIT t 9 1", "STRLEN t", "UNLINK t"].repeat(100)].concat();
+        let changes = |lines: &[&str]| run(&request(lines), CallRules::default()).1;
+        assert_eq!(changes(&lines), changes(&[fill]) + 1);
+    }
+
+    #[test]
+    fn any_four_writes_have_the_same_effect_in_a_transaction_and_on_its_replica() {
+        const WRITES: [&str; 9] = [
+            "SETRANGE t 7000 x",
+            "SETRANGE k 9000 y",
+            "COPY k t REPLACE",
+            "RENAME t k",
+            "RENAME k t",
+            "MSET k 1 t 2",
+            "DEL t",
+            "DEL k t",
+            "FLUSHDB",
+        ];
+        let commit = |keyspace: &mut Keyspace, lines: &[&str]| {
+            let mut log = ChangeLog::default();
+            let words = request(lines);
+            Txn::new(keyspace, &mut log, Now::default()).run(exec_call(Args(&arg_list(&words))).unwrap());
+            let changes = log.to_changes();
+            log.commit_to(keyspace);
+            changes
+        };
+        let mut before = Keyspace::new();
+        commit(&mut before, &["SETRANGE k 5000 v", "SETRANGE t 3000 w"]);
+        assert_eq!(before.len(), 2);
+        for number in 0..WRITES.len().pow(4) {
+            let lines = [0, 1, 2, 3].map(|place| WRITES[number / WRITES.len().pow(place) % WRITES.len()]);
+            let [mut alone, mut head, mut replica] = [(); 3].map(|()| before.clone());
+            lines.iter().for_each(|line| drop(commit(&mut alone, &[line])));
+            commit(&mut head, &lines).iter().for_each(|change| replica.apply(change));
+            assert_eq!([head.digest(), replica.digest()], [alone.digest(); 2], "{lines:?}");
+            assert_eq!(head.element_count(), replica.element_count(), "{lines:?}");
+        }
     }
 
     #[test]

@@ -112,6 +112,11 @@ impl Keyspace {
         self.large.orphans()
     }
 
+    /// Whether the records with this id belong to a large collection that no key refers to.
+    pub(crate) fn is_keyless(&self, id: CollectionId) -> bool {
+        self.large.is_orphan(id.collection())
+    }
+
     /// Applies the drop of a collection, and returns its records for the caller to free.
     pub fn take_collection(&mut self, serial: Serial) -> DiscardedKeyspace {
         Self { large: self.large.split_off(serial), ..Self::new() }.into()

@@ -234,6 +234,12 @@ impl<'a> Txn<'a> {
         self.log.bytes_since(savepoint)
     }
 
+    /// See [`ChangeLog::forget_temporary`](crate::commands::ChangeLog::forget_temporary).
+    #[inline]
+    pub(in crate::commands) fn forget_temporary(&mut self, streak: &mut Savepoint, start: Savepoint) {
+        self.log.forget_temporary(streak, start, &mut self.ranges);
+    }
+
     /// Undoes every change since a savepoint. Later savepoints become invalid.
     pub fn roll_back_to(&mut self, savepoint: Savepoint) {
         self.log.roll_back_to(savepoint, &mut self.ranges);

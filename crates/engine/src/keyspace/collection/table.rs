@@ -347,6 +347,10 @@ impl LargeTable {
         self.orphans.iter().copied()
     }
 
+    pub fn is_orphan(&self, id: CollectionId) -> bool {
+        self.orphans.contains(&id)
+    }
+
     /// The stored elements and tombstones of the collections with this serial number.
     pub fn records_with_serial(&self, serial: Serial) -> impl Iterator<Item = (CollectionId, KeyedElement<'_>)> {
         self.collections.range(CollectionId::with_serial(serial)).flat_map(|(id, _)| self.records_of(*id))
