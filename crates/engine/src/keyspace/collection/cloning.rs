@@ -107,3 +107,18 @@ impl Keyspace {
         self.large.insert(clone.id, clone.large);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Kind;
+
+    #[test]
+    fn an_empty_collection_is_not_cloned_under_any_limits() {
+        let source = CloneSource { large: &Large::new(Kind::Stream), id: Keyspace::new().unused_id(Kind::Stream) };
+        assert!(source.encode().is_empty());
+        for limits in [CloneLimits::default(), CloneLimits { min_elements: 0, max_bytes: u32::MAX }] {
+            assert!(!source.is_within(limits, 0), "{limits:?}");
+        }
+    }
+}
