@@ -1,6 +1,6 @@
 //! Intersection, union and difference of sets.
 //!
-//! Each operation visits or looks up at most as many members as its distinct keys hold together, however often a key is repeated.
+//! The work of each operation is in proportion to the members that its distinct keys hold together, however often a key is repeated.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,6 +10,10 @@ use super::sorted_sets::algebra::{self, Aggregate, Output, Recipe};
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::keyspace::{Collection, Element, Kind};
 use keyval_resp as resp;
+
+/// A union searches this many of its largest sets in place. Only the members of the others need an
+/// index, which costs several lookups for each.
+const SEARCHED_SETS: usize = 3;
 
 /// Reads the sets at these keys and combines them.
 type Operation = for<'t> fn(&'t mut Txn<'_>, &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError>;
@@ -29,19 +33,25 @@ fn common_members(sets: Vec<Option<Collection<'_>>>) -> impl Iterator<Item = Ele
 fn union<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError> {
     let mut sets: Vec<_> = txn.read_all(&distinct(keys), &[Kind::Set])?.into_iter().flatten().collect();
     sets.sort_by_key(|set| Reverse(set.len()));
-    let Some((largest, others)) = sets.split_first() else { return Ok(Vec::new()) };
-    // The largest set is searched in place, so that only the members of the others need an index.
+    let mut members = Vec::with_capacity(sets.first().map_or(0, |set| set.len()));
     let mut seen = BTreeSet::new();
-    let is_new = |member: &Element<'t>| largest.get(member.subkey).is_none() && seen.insert(member.subkey);
-    Ok(largest.iter().chain(others.iter().flat_map(|set| set.iter()).filter(is_new)).collect())
+    for (index, set) in sets.iter().enumerate() {
+        let searched = &sets[..index.min(SEARCHED_SETS)];
+        let is_new = |member: &Element<'t>| {
+            searched.iter().all(|earlier| earlier.get(member.subkey).is_none())
+                && (index < SEARCHED_SETS || seen.insert(member.subkey))
+        };
+        members.extend(set.iter().filter(is_new));
+    }
+    Ok(members)
 }
 
 fn difference<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError> {
     let mut sets = txn.read_all(&distinct(keys), &[Kind::Set])?.into_iter();
     let subtracts_itself = keys[1..].contains(&keys[0]);
     let Some(first) = sets.next().flatten().filter(|_| !subtracts_itself) else { return Ok(Vec::new()) };
-    // Listing the smaller sets and searching the larger ones makes each cost the lesser of its size and the first set's.
-    let (smaller, larger): (Vec<_>, Vec<_>) = sets.flatten().partition(|set| set.len() < first.len());
+    // Listing the much smaller sets and searching the others makes each cost about the lesser of its size and the first set's.
+    let (smaller, larger): (Vec<_>, Vec<_>) = sets.flatten().partition(|set| set.len() < first.len() / 4);
     let excluded: BTreeSet<_> = smaller.into_iter().flat_map(Collection::iter).map(|member| member.subkey).collect();
     let remains = |member: &[u8]| !excluded.contains(member) && larger.iter().all(|set| set.get(member).is_none());
     Ok(first.iter().filter(|member| remains(member.subkey)).collect())

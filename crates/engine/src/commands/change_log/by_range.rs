@@ -78,7 +78,9 @@ impl<'a> RangeChanges<'a> {
     /// Like [`ChangeLog::apply`], for the keyspace of this range.
     #[inline]
     pub fn apply(self, keyspace: &mut Keyspace, mut discard: impl FnMut(Keyspace)) {
-        for (_, index) in self.indexes.iter().filter(|(_, index)| *index >= self.log.undo.len()) {
+        let may_build = self.indexes.len() >= Keyspace::MIN_BUILT_ELEMENTS && self.indexes[0].1 >= self.log.undo.len();
+        let built = if may_build { keyspace.build_collection(self.changes()) } else { 0 };
+        for (_, index) in self.indexes[built..].iter().filter(|(_, index)| *index >= self.log.undo.len()) {
             self.log.apply_staged(&self.log.staged[*index], keyspace, &mut discard);
         }
     }

@@ -13,6 +13,10 @@ use crate::keyspace::{Collection, Keyspace};
 /// A head copies up to this many times the elements that it sweeps in one step.
 const STEPS_AT_ONCE: usize = 32;
 
+/// In an operation on sets or sorted sets, this many elements count as one, because streaming them
+/// costs several times as much as building the result at once. A head with tiny steps takes fewer.
+const BUILT_ELEMENTS_PER_COPY: usize = 16;
+
 /// A copy up to these sizes costs about as much as any other command of an `EXEC`, and so does not count.
 const MAX_SMALL_ELEMENTS: usize = 16;
 const MAX_SMALL_BYTES: usize = 16 << 10;
@@ -34,7 +38,7 @@ pub fn is_oversized<'a>(
     let (keys, work) = (call.command.keys, &call.command.work);
     (keys.last > keys.first || keys.last < 0 || work.movable_keys.is_some() || work.is_compound)
         && (work.is_compound || is_staged_when_large(call.command))
-        && copies_too_much(call.args, &keyspace_of, keys_a_step.saturating_mul(STEPS_AT_ONCE))
+        && copies_too_much(call.args, &keyspace_of, keys_a_step)
 }
 
 /// Whether a coordinator must take a large collection to another range, page by page.
@@ -45,12 +49,14 @@ pub(in crate::commands) fn is_too_large_to_copy(large: Collection<'_>, keys_a_st
 type KeyspaceOf<'a, 'k> = &'a dyn Fn(&[u8]) -> Option<&'k Keyspace>;
 
 #[inline(never)]
-fn copies_too_much(args: Args<'_>, keyspace_of: KeyspaceOf<'_, '_>, max_elements: usize) -> bool {
+fn copies_too_much(args: Args<'_>, keyspace_of: KeyspaceOf<'_, '_>, keys_a_step: usize) -> bool {
+    let max_elements = keys_a_step.saturating_mul(STEPS_AT_ONCE);
     let (mut elements, mut bytes) = (0, 0);
     any_copy(args, |call| {
         let size = copied_size(call, keyspace_of);
         if size.0 > MAX_SMALL_ELEMENTS || size.1 > MAX_SMALL_BYTES {
-            elements += size.0;
+            let is_built = matches!(call.command.group, "set" | "sorted-set");
+            elements += if is_built { size.0.div_ceil(keys_a_step.clamp(1, BUILT_ELEMENTS_PER_COPY)) } else { size.0 };
             bytes += size.1;
         }
         elements > max_elements || bytes > MAX_WHOLE_STRING_BYTES

@@ -1,6 +1,8 @@
 //! The union, intersection and difference of sorted sets. A plain set is accepted as an input, with scores of 1.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use twox_hash::XxHash3_64;
 
 use super::{CopiedMembers, GROW, SORTED_SET, write_members};
 use crate::commands::{Args, CommandError, DataCommand, DataWork, KeyPlaces, MovableKeys, ReplyWriter, Txn};
@@ -190,7 +192,7 @@ impl<'a> Request<'a> {
     /// The result, ordered by score and then by member.
     fn evaluate(&self) -> Vec<Scored<'a>> {
         let mut members: Vec<_> = match self.operation {
-            Operation::Union => self.union().into_iter().collect(),
+            Operation::Union => self.union(),
             Operation::Intersection => self.intersection().collect(),
             Operation::Difference => self.difference(),
         };
@@ -199,13 +201,31 @@ impl<'a> Request<'a> {
         members
     }
 
-    fn union(&self) -> BTreeMap<&'a [u8], f64> {
-        let mut totals = BTreeMap::new();
-        for (member, score) in self.inputs.iter().flat_map(|input| input.members()) {
-            let score = zero_if_nan(score);
-            totals.entry(member).and_modify(|total| *total = self.aggregate.apply(*total, score)).or_insert(score);
+    /// Sorts the members by hash, so that equal ones meet. The sort is stable, which keeps their
+    /// scores in the order of the inputs.
+    fn union(&self) -> Vec<Scored<'a>> {
+        let mut totals: Vec<(u64, &[u8], f64)> = Vec::new();
+        let mut distinct = self.inputs[0].len();
+        for (index, input) in self.inputs.iter().enumerate() {
+            totals.reserve(input.len());
+            totals.extend(
+                input.members().map(|(member, score)| (XxHash3_64::oneshot(member), member, zero_if_nan(score))),
+            );
+            // Merging now and then bounds the memory if many inputs overlap.
+            if totals.len() <= 4 * distinct && index + 1 < self.inputs.len() {
+                continue;
+            }
+            totals.sort_by_key(|&(hash, member, _)| (hash, member));
+            totals.dedup_by(|(hash, member, score), (first_hash, first, total)| {
+                let is_repeated = hash == first_hash && member == first;
+                if is_repeated {
+                    *total = self.aggregate.apply(*total, *score);
+                }
+                is_repeated
+            });
+            distinct = totals.len();
         }
-        totals
+        totals.into_iter().map(|(_, member, total)| (member, total)).collect()
     }
 
     fn intersection(&self) -> impl Iterator<Item = Scored<'a>> {
@@ -215,11 +235,11 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// Merges the inputs that are smaller than the first and probes the others, so that each costs at most its size.
+    /// Merges the inputs that are much smaller than the first and probes the others, so that each costs in proportion to its size.
     fn difference(&self) -> Vec<Scored<'a>> {
         let first = self.inputs[0];
         let (smaller, larger): (Vec<Input<'a>>, Vec<_>) =
-            self.inputs[1..].iter().partition(|input| input.len() < first.len());
+            self.inputs[1..].iter().partition(|input| input.len() < first.len() / 4);
         let excluded: BTreeSet<_> = smaller.into_iter().flat_map(Input::members).map(|(member, _)| member).collect();
         let is_kept = |member| !excluded.contains(member) && larger.iter().all(|input| input.score(member).is_none());
         first.members().filter(|&(member, _)| is_kept(member)).collect()

@@ -124,6 +124,30 @@ impl Large {
         Self { kind, storage, totals: Totals::default() }
     }
 
+    /// The hash, set or sorted set of these elements, which have no expiries. None if two of their
+    /// subkeys have the same hash.
+    pub(super) fn from_distinct(kind: Kind, all: &[Element<'_>]) -> Option<Self> {
+        let mut hashes: Vec<(u64, usize)> = all.iter().map(|it| position(kind, it.subkey).order).zip(0..).collect();
+        // This sort is fast on the few ascending runs that the operations on sets produce.
+        hashes.sort_by_key(|(hash, _)| *hash);
+        if hashes.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+            return None;
+        }
+        let mut large = Self::new(kind);
+        all.iter().for_each(|element| large.totals.add(*element));
+        match &mut large.storage {
+            Storage::Records { elements, .. } => {
+                *elements = Tree::from_sorted(hashes.into_iter().map(|(order, index)| {
+                    let Element { subkey: key, value, expires_ms } = all[index];
+                    NewRecord { position: Position { order, key }, value, expires_ms }
+                }));
+            }
+            Storage::SortedSet(members) => **members = Members::from_distinct(all, &hashes),
+            Storage::List(_) => unreachable!("a list is not sorted by hash"),
+        }
+        Some(large)
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.stored_len().saturating_sub(self.hidden_len())

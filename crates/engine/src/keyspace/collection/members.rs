@@ -48,6 +48,29 @@ impl Members {
         Self { by_hash: Tree::default(), by_score: Tree::default(), abbreviated: 0, hash, empty_hash: hash(&[]) }
     }
 
+    /// The sorted set of these members, which have no expiries. `hashes` has the hash and the index
+    /// of each, in strictly ascending order of the hashes.
+    pub fn from_distinct(members: &[Element<'_>], hashes: &[(u64, usize)]) -> Self {
+        let mut set = Self::default();
+        let mut scores: Vec<(u64, usize)> = members.iter().copied().map(score).zip(0..).collect();
+        scores.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| members[a.1].subkey.cmp(members[b.1].subkey)));
+        let mut has_few_ties = vec![true; members.len()];
+        for ties in scores.chunk_by(|one, next| one.0 == next.0).filter(|ties| ties.len() > MAX_TIES) {
+            ties.iter().for_each(|(_, index)| has_few_ties[*index] = false);
+        }
+        set.by_score = Tree::from_sorted(scores.into_iter().map(|(order, index)| {
+            let position = Position { order, key: members[index].subkey };
+            NewRecord { position, value: DataRef::Among(&[]), expires_ms: None }
+        }));
+        set.by_hash = Tree::from_sorted(hashes.iter().map(|&(order, index)| {
+            let Element { subkey: key, value, expires_ms } = members[index];
+            let is_abbreviated = has_few_ties[index] && qualifies(members[index]) && order != set.empty_hash;
+            set.abbreviated += usize::from(is_abbreviated);
+            NewRecord { position: stored(Position { order, key }, is_abbreviated), value, expires_ms }
+        }));
+        set
+    }
+
     #[inline]
     pub fn get(&self, member: &[u8]) -> Option<Element<'_>> {
         let position = self.position(member);
@@ -94,8 +117,7 @@ impl Members {
             ElementPrefetch::run(&mut [old_score, score(element)].map(|it| self.by_score.prefetch(by_score(it))));
             self.by_score.remove(by_score(old_score), |_| {});
         }
-        let is_plain = element.value.slice().len() == 8 && element.expires_ms.is_none();
-        let qualifies = member.len() > MAX_REPEATED_BYTES && is_plain && !collides && position.order != self.empty_hash;
+        let qualifies = qualifies(element) && !collides && position.order != self.empty_hash;
         // Ties matter only to abbreviated records, so a set of short members never counts them.
         let has_few_ties = (qualifies || self.abbreviated > 0) && self.admit_tie(score(element));
         let is_abbreviated = qualifies && has_few_ties;
@@ -178,6 +200,12 @@ impl Members {
 #[inline]
 fn score(element: Element<'_>) -> u64 {
     prefix(element.value.slice())
+}
+
+/// Whether a member is long enough to be abbreviated, and has nothing but a score.
+#[inline]
+fn qualifies(element: Element<'_>) -> bool {
+    element.subkey.len() > MAX_REPEATED_BYTES && element.value.slice().len() == 8 && element.expires_ms.is_none()
 }
 
 /// Where the tree by hash has the record of a member.

@@ -15,6 +15,7 @@ use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
 pub(crate) mod bit_log;
+mod bulk;
 mod cloning;
 pub(crate) mod expiring;
 mod format;

@@ -9,6 +9,9 @@ use keyval_types::RangeId;
 use crate::chain::context::Context;
 use crate::chain::replication::Replication;
 
+/// A shorter write has too few elements to gain from [`Keyspace::build_collection`].
+const MIN_BUILT_BYTES: usize = 2 << 10;
+
 /// The data of one replica, which is the state machine of its log.
 pub(crate) trait Dataset {
     /// The records of a range, to be copied, archived or compared. Empty while they are lent.
@@ -39,7 +42,12 @@ pub(crate) trait Dataset {
 
 /// Applies a write's changes to a keyspace, and to nothing else.
 pub(crate) fn apply_changes(range: RangeId, keyspace: &mut Keyspace, write: WriteRef<'_>, ctx: &mut Context) {
-    for change in write.changes() {
+    let mut changes = write.changes();
+    if matches!(write, WriteRef::Packed(text) if text.len() >= MIN_BUILT_BYTES) {
+        let built = keyspace.build_collection(write.changes());
+        changes.by_ref().take(built).for_each(drop);
+    }
+    for change in changes {
         match (change, dropped_by(change)) {
             (ChangeRef::Clear, _) => ctx.keep_flushed(range, std::mem::take(keyspace)),
             (_, Some(serial)) => ctx.shared.garbage.add_collection(keyspace.take_collection(serial)),

@@ -12,6 +12,8 @@ use crate::keyspace::collection::varint;
 use crate::keyspace::order::partition_point;
 use crate::keyspace::page::capacity;
 
+mod bulk;
+
 /// A leaf with more records or inline bytes is split.
 const MAX_RECORDS: usize = 96;
 const MAX_BYTES: usize = 4_096;
