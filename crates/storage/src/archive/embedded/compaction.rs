@@ -24,7 +24,7 @@ pub struct Compaction {
     old: Base,
     /// The log locations of the changes that are being merged into the base.
     tail: Vec<Location>,
-    /// How many pieces of `tail` have been read.
+    /// How many pieces of `tail` have been read, from its end.
     read: usize,
     /// The logged changes that have been read from `tail` so far.
     tail_changes: SortedChanges,
@@ -63,15 +63,11 @@ impl Compaction {
     /// Continues until `budget` bytes are processed. Returns whether the new base is complete.
     pub fn step(&mut self, snapshot: &Snapshot, budget: &mut usize) -> Result<bool, Fault> {
         while *budget > 0 {
-            if self.old.is_legacy && self.next < self.old.end {
-                // A base of the legacy format is not sorted by hash, so it cannot be merged as a stream. Sort it with the logged
-                // changes, as the oldest of them.
-                spend(budget, self.push(snapshot.base(self.range, self.next)?)?);
-                self.next += 1;
-            } else if let Some(place) = self.tail.get(self.read).copied() {
-                spend(budget, self.push(snapshot.piece(self.range, place)?)?);
-                self.read += 1;
-                if self.read == self.tail.len() {
+            if self.has_unread_changes() {
+                let encoded = self.read_earlier(snapshot)?;
+                spend(budget, encoded.len());
+                self.tail_changes.push_earlier(encoded).ok_or_else(|| self.malformed())?;
+                if !self.has_unread_changes() {
                     self.tail_changes.sort();
                 }
             } else if self.next < self.old.end {
@@ -87,7 +83,7 @@ impl Compaction {
                 return Ok(true);
             }
         }
-        if self.read < self.tail.len() {
+        if self.has_unread_changes() {
             self.tail_changes.sort_new();
         }
         Ok(false)
@@ -100,11 +96,20 @@ impl Compaction {
         pieces
     }
 
-    /// Adds encoded changes to those to be merged, and returns their size in bytes.
-    fn push(&mut self, encoded: Bytes) -> Result<usize, Fault> {
-        let length = encoded.len();
-        self.tail_changes.push(encoded).ok_or_else(|| self.malformed())?;
-        Ok(length)
+    /// A base of the legacy format is not sorted by hash, so it cannot be merged as a stream. It is
+    /// sorted with the logged changes, as the oldest of them.
+    fn has_unread_changes(&self) -> bool {
+        self.read < self.tail.len() || self.old.is_legacy && self.next < self.old.end
+    }
+
+    /// Reads the newest piece of the unread changes.
+    fn read_earlier(&mut self, snapshot: &Snapshot) -> Result<Bytes, Fault> {
+        if self.read < self.tail.len() {
+            self.read += 1;
+            return snapshot.piece(self.range, self.tail[self.tail.len() - self.read]);
+        }
+        self.next += 1;
+        snapshot.base(self.range, self.old.end - (self.next - self.old.first))
     }
 
     /// Merges one redb value of the old base with the logged changes to its keys, and to new keys that sort between them.

@@ -2,8 +2,11 @@
 //!
 //! When keys are overwritten repeatedly, most changes are obsolete. So they stay encoded, and only an index of hashes and offsets is
 //! sorted. That accesses memory sequentially, unlike a hash table lookup for each change.
+//!
+//! The newest changes come first, so that the elements of a dropped collection are neither kept nor sorted.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef};
@@ -18,13 +21,18 @@ pub fn hash(key: &[u8]) -> u64 {
     XxHash3_64::oneshot(key) | 1
 }
 
+/// Numbers compare faster than arrays.
+fn number_of(serial: Serial) -> u64 {
+    serial.into_iter().fold(0, |number, byte| number << 8 | u64::from(byte))
+}
+
 /// Encoded changes with an index that is sorted by key hash.
 #[derive(Debug, Default)]
 pub struct SortedChanges {
     batches: Vec<Bytes>,
     marks: Vec<Mark>,
-    /// The batch and the place of the last drop of each collection. Drops have no marks.
-    drops: HashMap<Serial, (u32, u32)>,
+    /// The serial numbers of the dropped collections. Drops have no marks.
+    dropped: BTreeSet<u64>,
     /// The length of the prefix of `marks` that consists of sorted runs.
     sorted: usize,
     /// The index in `marks` of the first change that `take` has not returned yet.
@@ -35,24 +43,37 @@ pub struct SortedChanges {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Mark {
     hash: u64,
-    batch: u32,
+    batch: Reverse<u32>,
     place: u32,
 }
 
 impl SortedChanges {
-    /// Adds the next batch of encoded changes. `None` if one is malformed or has no key.
-    pub fn push(&mut self, encoded: Bytes) -> Option<()> {
-        let batch = self.batches.len() as u32;
+    /// Adds the batch of encoded changes that precedes all those added so far, except the changes
+    /// that a later drop undoes. `None` if one is malformed or has no key.
+    pub fn push_earlier(&mut self, encoded: Bytes) -> Option<()> {
+        let batch = Reverse(self.batches.len() as u32);
+        let first = self.marks.len();
+        let mut last_drops = BTreeMap::new();
         let mut reader = Reader::new(&encoded[..]);
         while !reader.is_at_end() {
             let place = reader.offset() as u32;
             let change = reader.change_ref()?;
             match dropped_by(change) {
-                Some(serial) => _ = self.drops.insert(serial, (batch, place)),
+                Some(serial) => _ = last_drops.insert(serial, place),
+                None if self.drops(change) => {}
                 None => self.marks.push(Mark { hash: hash(change.key()?), batch, place }),
             }
         }
-        self.batches.push(encoded);
+        if self.marks.len() > first {
+            self.batches.push(encoded);
+        }
+        if !last_drops.is_empty() {
+            let mut marks = self.marks.split_off(first);
+            let last_drop = |mark: &Mark| last_drops.get(&serial_of(self.change_ref(mark))?);
+            marks.retain(|mark| last_drop(mark).is_none_or(|drop| *drop < mark.place));
+            self.marks.extend(marks);
+            self.dropped.extend(last_drops.into_keys().map(number_of));
+        }
         Some(())
     }
 
@@ -65,18 +86,11 @@ impl SortedChanges {
     /// Whether these changes drop the collection of an earlier record.
     #[inline]
     pub fn drops(&self, record: ChangeRef<'_>) -> bool {
-        !self.drops.is_empty() && serial_of(record).is_some_and(|serial| self.drops.contains_key(&serial))
+        !self.dropped.is_empty() && serial_of(record).is_some_and(|serial| self.dropped.contains(&number_of(serial)))
     }
 
-    /// Sorts all changes, except those that a later drop undoes. Call it after the last batch.
+    /// Sorts all changes. Call it after the last batch.
     pub fn sort(&mut self) {
-        if !self.drops.is_empty() {
-            let mut marks = std::mem::take(&mut self.marks);
-            let last_drop = |mark: &Mark| self.drops.get(&serial_of(self.change_ref(mark))?);
-            marks.retain(|mark| last_drop(mark).is_none_or(|drop| *drop < (mark.batch, mark.place)));
-            self.marks = marks;
-            self.sorted = self.sorted.min(self.marks.len());
-        }
         self.sort_new();
         // The stable sort merges the existing runs; the unstable one would not exploit them.
         self.marks.sort();
@@ -108,12 +122,12 @@ impl SortedChanges {
     }
 
     fn change(&self, mark: &Mark) -> Change {
-        let encoded = self.batches[mark.batch as usize].clone();
+        let encoded = self.batches[mark.batch.0 as usize].clone();
         Reader::at(encoded, mark.place as usize).change().expect("it was parsed before")
     }
 
     fn change_ref(&self, mark: &Mark) -> ChangeRef<'_> {
-        let encoded = &self.batches[mark.batch as usize][..];
+        let encoded = &self.batches[mark.batch.0 as usize][..];
         Reader::at(encoded, mark.place as usize).change_ref().expect("it was parsed before")
     }
 
@@ -125,8 +139,6 @@ impl SortedChanges {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use keyval_messages::changes::put_change;
     use proptest::collection::vec;
     use proptest::prelude::*;
@@ -144,8 +156,8 @@ mod tests {
                 let changes: Vec<Change> = changes.into_iter().filter(|change| *change != Change::Clear).collect();
                 let mut encoded = Vec::new();
                 changes.iter().for_each(|change| put_change(&mut encoded, change.into()));
-                tail_changes.push(encoded.into()).expect("they are changes of keys");
-                all.extend(changes);
+                tail_changes.push_earlier(encoded.into()).expect("they are changes of keys");
+                all.splice(..0, changes);
             }
             let latest = Latest::of(all);
             if collide {
