@@ -187,6 +187,9 @@ pub async fn send_order(node: Arc<Node>, order: MeshOrder) -> Reply {
     if let Err(why) = checked {
         return mesh::order_reply(Err(why));
     }
+    if let Some(change) = &change {
+        groups::prepare_destination(&node, change).await;
+    }
     let (answer, result) = oneshot::channel();
     if !offer(&node.actors().orders, OrderRequest { order: order.clone(), answer }) {
         return mesh::order_reply(Err("this node is overloaded; try again".into()));

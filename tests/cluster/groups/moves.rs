@@ -148,23 +148,21 @@ fn keys_that_have_yet_to_move_are_read_at_their_sources_without_transactions() {
 fn a_move_within_a_shard_aborts_only_the_watches_of_changed_keys() {
     let mesh = crate::cross_range::start(plan(3, 2).with_spread("never"));
     let writer = &mut connect(&mesh, 1);
-    expect(writer, &[("MSET app:same 1 app:changed 1 other 1", "OK")]);
-    order(&mesh, 0, ADD);
-    until_state(&mesh, 0, "settled");
-    until("the group's range has joined the shard", PATIENCE, || {
-        (0..3).all(|node| mesh.ctl(node, &["status"]).is_some_and(|status| status["shards"]["total"] == 1))
-    });
-    let watchers = ["app:same", "app:missing", "other", "app:changed", "app:created"].map(|key| {
-        let mut client = connect(&mesh, 0);
-        expect(&mut client, &[(&format!("WATCH {key}"), "OK")]);
-        client
-    });
-    order(&mesh, 0, REMOVE);
-    until_state(&mesh, 0, "gone");
-    expect(writer, &[("MSET app:changed 2 app:created 2", "OK")]);
-    let has_committed = watchers.map(|mut client| {
-        pinned::expect(&mut client, &[("MULTI", "OK"), ("SET app:result 1", "QUEUED")]);
-        ask(&mut client, "EXEC") == "[OK]"
-    });
-    assert_eq!(has_committed, [true, true, true, false, false]);
+    for (change, state) in [(ADD, "settled"), (REMOVE, "gone")] {
+        expect(writer, &[("MSET app:same 1 app:changed 1 app:created 1 other 1", "OK")]);
+        ask(writer, "DEL app:created");
+        let watchers = ["app:same", "app:missing", "other", "app:changed", "app:created"].map(|key| {
+            let mut client = connect(&mesh, 0);
+            expect(&mut client, &[(&format!("WATCH {key}"), "OK")]);
+            client
+        });
+        order(&mesh, 0, change);
+        until_state(&mesh, 0, state);
+        expect(writer, &[("MSET app:changed 2 app:created 2", "OK")]);
+        let has_committed = watchers.map(|mut client| {
+            pinned::expect(&mut client, &[("MULTI", "OK"), ("SET app:result 1", "QUEUED")]);
+            ask(&mut client, "EXEC") == "[OK]"
+        });
+        assert_eq!(has_committed, [true, true, true, false, false], "{state}");
+    }
 }

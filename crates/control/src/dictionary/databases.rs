@@ -82,7 +82,8 @@ impl Dictionary {
             holders.iter().try_for_each(|replica| self.can_hold(replica))?;
         }
         // A key group needs the ranges of all pinned databases before its own. No client has asked for those, so they share one event.
-        let is_for_group = ranges.last().is_some_and(|last| self.groups.of_range(*last).is_some());
+        let is_for_group =
+            ranges.last().is_some_and(|last| self.is_group_range(*last) || self.groups.of_range(*last).is_some());
         let (mut events, mut fillers) = (Vec::new(), Vec::new());
         for (range, holders) in ranges.into_iter().zip(chains) {
             let chain = self.new_chain(holders.clone());
@@ -97,7 +98,7 @@ impl Dictionary {
             events.push(self.event(EventKind::ChainsChanged, Some(holders[0].node), vec![range], text));
         }
         if !fillers.is_empty() {
-            let text = "the ranges before that of a key group were created too, and stay empty until they are used";
+            let text = "ranges were created ahead of a key group, and stay empty until they are used";
             events.push(self.event(EventKind::ChainsChanged, None, fillers, text.into()));
         }
         Ok(events)

@@ -10,7 +10,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::{Doubt, GroupChange, Questions, Situation};
 use tokio::sync::oneshot;
 
-use super::{INTERVAL, exchange, policy, size};
+use super::{INTERVAL, exchange, policy, prepare_destination, size};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::OrderRequest;
@@ -54,12 +54,13 @@ async fn answer(node: &Node, dictionary: &Dictionary, Questions { patterns, exam
 }
 
 /// Orders the learner's next changes. Returns whether it had any.
-async fn order_next(node: &Node) -> bool {
+async fn order_next(node: &Arc<Node>) -> bool {
     let Some(published) = node.published().filter(|published| published.commanding) else { return false };
     let situation = situation(node, &published.dictionary);
     let changes = lock(&node.groups.learner).decide(node.now().instant, situation);
     let has_changes = !changes.is_empty();
     for change in changes {
+        prepare_destination(node, &change).await;
         if let Some(refusal) = refusal_of(node, &change).await {
             lock(&node.groups.learner).refuse(node.now().instant, change, format!("The group was refused: {refusal}."));
             break;

@@ -4,6 +4,7 @@
 
 mod commander;
 mod copies;
+mod destination;
 mod exchange;
 mod following;
 mod learning;
@@ -20,6 +21,7 @@ use keyval_messages::node::load::GetGroupsReport;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 pub use copies::{check_packed_fit, check_room};
+pub use destination::prepare_destination;
 pub use memory::{memory_report, own_memory_report};
 pub use size::check_fit;
 

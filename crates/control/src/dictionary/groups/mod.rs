@@ -96,6 +96,13 @@ impl Dictionary {
         })
     }
 
+    /// The range of the group to which a change adds keys. It may not exist yet.
+    #[doc(hidden)]
+    pub fn destination_of(&self, change: &GroupChange) -> Option<RangeId> {
+        let GroupChange::Add { name, .. } = change else { return None };
+        Some(self.edit_groups(change).ok()?.table(&self.groups).named(name)?.range)
+    }
+
     /// The reply to an operator whose change is in this dictionary.
     #[doc(hidden)]
     pub fn describe_group_change(&self, change: &GroupChange) -> Vec<String> {
