@@ -110,7 +110,8 @@ pub fn command_stats(node: &Node) -> BTreeMap<&'static str, CommandStats> {
         node.activity.workers.iter().for_each(|worker| worker.add_to(id, &mut stats));
         (!stats.is_empty()).then(|| (id.name(), stats))
     };
-    CommandId::all().filter_map(sum).collect()
+    let is_counted = |id: &CommandId| node.activity.workers.iter().any(|worker| worker.has_counted(*id));
+    CommandId::all().filter(is_counted).filter_map(sum).collect()
 }
 
 /// The newest entries of the slow log, newest first.

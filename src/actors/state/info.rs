@@ -1,8 +1,10 @@
 //! Collects the counters and gauges that `INFO` and the metrics report.
 
-use std::sync::LazyLock;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{LazyLock, OnceLock};
 
 use keyval_commands::connection::Need;
 use keyval_commands::statistics::LogKind;
@@ -139,13 +141,19 @@ struct ProcessUsage {
 
 /// The process's resident memory and CPU time, from `/proc`. Zeros on systems without it.
 fn process_usage() -> ProcessUsage {
-    let Ok(stat) = std::fs::read_to_string("/proc/self/stat") else { return ProcessUsage::default() };
+    static STAT: OnceLock<File> = OnceLock::new();
+    // The file stays open, which saves each `INFO` several system calls.
+    let open = || File::open("/proc/self/stat").ok().map(|file| STAT.get_or_init(|| file));
+    let Some(file) = STAT.get().or_else(open) else { return ProcessUsage::default() };
+    let mut buffer = [0; 1024];
+    let length = file.read_at(&mut buffer, 0).unwrap_or(0);
+    let stat = String::from_utf8_lossy(&buffer[..length]);
     // The process name is in parentheses and may contain anything, so count fields from its end.
     let fields: Vec<u64> = stat
         .rsplit(')')
         .next()
         .unwrap_or_default()
-        .split_whitespace()
+        .split_ascii_whitespace()
         .map(|field| field.parse().unwrap_or_default())
         .collect();
     let field = |index: usize| fields.get(index).copied().unwrap_or_default();

@@ -110,6 +110,12 @@ impl WorkerActivity {
         (self.hits.get(), self.misses.get())
     }
 
+    /// Whether this worker has ever counted a command.
+    #[inline]
+    pub fn has_counted(&self, id: CommandId) -> bool {
+        self.commands[id.index()].get().is_some()
+    }
+
     /// Adds this worker's share of a command's statistics.
     pub fn add_to(&self, id: CommandId, stats: &mut CommandStats) {
         let Some(counters) = self.commands[id.index()].get() else { return };
