@@ -119,7 +119,7 @@ impl KeyWalk {
             goal,
             pattern,
             skips_moved,
-            unvisited: runs.divide(locator.ranges().filter(|range| !may_repeat && reach.covers(*range))),
+            unvisited: if may_repeat { Vec::new() } else { runs.of_database(locator, reach) },
             later_stages: if may_repeat { stages(locator) } else { Vec::new() },
             seen: may_repeat.then(BTreeSet::new),
             open: Vec::new(),

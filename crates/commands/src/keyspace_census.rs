@@ -9,6 +9,7 @@ use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, NodeId, RangeId};
 
+use super::fan_out::Reach;
 pub use super::info::reports_keyspace;
 use super::runs::{Run, Runs};
 use super::view::NodeStats;
@@ -30,14 +31,15 @@ pub struct KeyCounts {
     last_census: u64,
 }
 
-/// The ranges that hold keys, with their databases. With a `head`, only those that this node heads.
-fn ranges(published: &Published, head: Option<NodeId>) -> impl Iterator<Item = (usize, RangeId)> {
+/// The runs that hold keys, with their databases. With a `head`, only those that this node heads.
+fn counted_runs(published: &Published, head: Option<NodeId>, runs: Runs<'_>) -> impl Iterator<Item = (usize, Run)> {
     let dictionary = &*published.dictionary;
     let databases = (0..Database::COUNT).filter_map(|number| Some((number, Database::new(number as i64)?)));
-    let all =
-        databases.flat_map(|(number, database)| dictionary.locator(database).ranges().map(move |it| (number, it)));
-    all.filter(move |(_, range)| {
-        let chain = dictionary.chains.get(usize::from(range.0));
+    let all = databases.flat_map(move |(number, database)| {
+        runs.of_database(dictionary.locator(database), Reach::Mesh).into_iter().map(move |run| (number, run))
+    });
+    all.filter(move |(_, run)| {
+        let chain = dictionary.chains.get(usize::from(run.first.0));
         chain.is_some_and(|chain| head.is_none() || chain.head().map(|head| head.node) == head)
     })
 }
@@ -52,7 +54,7 @@ pub fn requests(
     let request = |run: Run| run.cover(RangeRequest::without_command(run.first, RangeOperation::KeyCount, false));
     let availability = Availability::new(published, commander_lease_expired);
     let is_served = |run: &Run| availability.is_served(published.dictionary.chain(run.first));
-    runs.divide(ranges(published, head).map(|(_, range)| range)).into_iter().filter(is_served).map(request).collect()
+    counted_runs(published, head, runs).map(|(_, run)| run).filter(is_served).map(request).collect()
 }
 
 impl KeyCounts {
@@ -88,11 +90,10 @@ impl KeyCounts {
     /// Replaces the node's own counts in `facts`.
     pub fn apply(&self, facts: &mut NodeStats, published: &Published, head: Option<NodeId>) {
         let mut sums = [(0, 0); Database::COUNT];
-        ranges(published, head).for_each(|(number, range)| {
-            let count = self.ranges.get(usize::from(range.0)).copied().unwrap_or_default();
-            sums[number].0 += count.keys;
-            sums[number].1 += count.expiring;
-        });
+        for (number, run) in counted_runs(published, head, Runs::of(Some(&published.dictionary))) {
+            let counts = self.ranges.iter().skip(run.first.0.into()).take(run.len());
+            sums[number] = counts.fold(sums[number], |sum, count| (sum.0 + count.keys, sum.1 + count.expiring));
+        }
         facts.by_database = sums;
         (facts.keys, facts.expiring) = facts.by_database.iter().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
     }

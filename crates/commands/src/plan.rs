@@ -205,8 +205,7 @@ fn every(
     // The others reply for each range, or know only one.
     let runs = if matches!(spec.name, "dbsize" | "flushdb" | "flushall") { runs } else { Runs::NONE };
     let request = |run: Run| run.cover(RangeRequest::command(run.first, arguments.clone(), spec.writes()));
-    let requests =
-        runs.divide(locator.ranges().filter(|range| reach.covers(*range))).into_iter().map(request).collect();
+    let requests = runs.of_database(locator, reach).into_iter().map(request).collect();
     let strategy = match join {
         Join::Ok => Strategy::Ok,
         Join::Each => Strategy::Each,

@@ -4,8 +4,11 @@
 //! and pinned databases. A head that no longer has a whole run asks for a new plan.
 
 use keyval_control::dictionary::Dictionary;
+use keyval_engine::commands::groups::Locator;
 use keyval_messages::request::RangeRequest;
 use keyval_types::{FeatureLevel, RangeId};
+
+use super::fan_out::Reach;
 
 /// Knows which ranges may share a request.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +34,28 @@ impl<'a> Runs<'a> {
     /// Whether a run may have several ranges.
     pub fn are_possible(self) -> bool {
         self.0.is_some()
+    }
+
+    /// The runs of a database, among the ranges within reach.
+    pub(crate) fn of_database(self, locator: Locator<'_>, reach: Reach<'_>) -> Vec<Run> {
+        let ids = locator.map().ids();
+        match (self.of_all_slots(), reach) {
+            (Some(run), Reach::Mesh) if ids.start == 0 && ids.len() >= run.len() => {
+                let groups = locator.groups().into_iter().flat_map(|table| table.groups()).map(|group| group.range);
+                let others = (run.following + 1..ids.end).map(RangeId).chain(groups);
+                std::iter::once(run).chain(self.divide(others)).collect()
+            }
+            _ => self.divide(locator.ranges().filter(|range| reach.covers(*range))),
+        }
+    }
+
+    /// The run of all sharded ranges, if they share a shard.
+    fn of_all_slots(self) -> Option<Run> {
+        let dictionary = self.0?;
+        let first = RangeId(0);
+        let following = dictionary.sharded_ranges().checked_sub(1)? as u16;
+        let has_all = dictionary.shard_with(first).ranges().get(usize::from(following)) == Some(&RangeId(following));
+        has_all.then_some(Run { first, following })
     }
 
     /// The longest runs that have these ranges in their order.

@@ -3,7 +3,8 @@
 //! for the router.
 //!
 //! A blocking command runs directly only if it finds something, and is never queued. It is numbered
-//! like any write, so it needs no receipt.
+//! like any write, so it needs no receipt. A command on all keys is never queued either, because
+//! only a request can be planned again.
 
 use std::sync::Arc;
 
@@ -107,7 +108,7 @@ impl<H: Host> Start<'_, '_, H> {
                 return false;
             }
         }
-        !call.may_block() && self.queue(command, access, holds_others)
+        call.command.is_keyed() && !call.may_block() && self.queue(command, access, holds_others)
     }
 
     /// Whether the batch takes another command, and the client may use its keys together. A group's

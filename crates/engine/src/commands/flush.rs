@@ -4,9 +4,7 @@ use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, ReplyWriter,
 
 /// DBSIZE
 fn dbsize(txn: &mut Txn<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let mut keys = 0;
-    txn.for_each_in_run(|txn| keys += txn.keyspace().len());
-    reply.integer(keys as i64);
+    reply.count(txn.count_run());
     Ok(())
 }
 

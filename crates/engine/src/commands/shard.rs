@@ -43,6 +43,12 @@ pub trait Shard: Keyspaces + Debug {
     /// Whether the transaction may use all keys of a range now.
     fn open_range(&mut self, range: RangeId) -> bool;
 
+    /// The number of keys in a range and this many after it, if nothing can keep the transaction from
+    /// any of them. With None, it must open them one by one.
+    fn count_open_run(&self, _first: RangeId, _following: u16) -> Option<usize> {
+        None
+    }
+
     /// How the keys of a database map to ranges, apart from key groups.
     fn key_map(&self, database: Database) -> KeyMap;
 

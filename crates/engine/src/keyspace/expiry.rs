@@ -76,6 +76,12 @@ impl Keyspace {
         expired
     }
 
+    /// Whether any key or hash field has an expiry.
+    #[inline]
+    pub fn has_expiries(&self) -> bool {
+        self.expiring + self.expiring_hashes > 0 || self.large.next_expiry().is_some()
+    }
+
     /// No key expires before this time, in Unix milliseconds. It is exact unless a packed field expires first.
     pub fn next_expiry(&self) -> Option<u64> {
         if self.expiring == 0 { None } else { self.next_due() }

@@ -4,6 +4,8 @@
 //! Any data command whose keys share a slot, a shard, a key group or a pinned database qualifies. It takes the same path as a request (`chain::execution`), but
 //! nothing is copied or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the
 //! same range, and must step the store afterwards if [`Store::is_unsettled`].
+//!
+//! `DBSIZE` and a short `SCAN` qualify too, where this store heads the whole database.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,6 +118,7 @@ impl DirectCall<'_> {
             operation: Operation::Data(self.call, Some(self.way.hint)),
             range,
             spans_shard: self.way.spans_shard,
+            following: self.way.following,
             writes,
             request: None,
             id: client.id,

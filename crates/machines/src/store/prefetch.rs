@@ -22,11 +22,13 @@ pub struct KeyLocation {
     pub(super) hint: Hint,
     /// Whether the key's command may use the other ranges of the shard.
     pub(super) spans_shard: bool,
+    /// For a command on all keys, the number of ranges after `range` that it covers too.
+    pub(super) following: u16,
 }
 
 impl Default for KeyLocation {
     fn default() -> Self {
-        Self { range: RangeId(u16::MAX), hint: Hint::default(), spans_shard: false }
+        Self { range: RangeId(u16::MAX), hint: Hint::default(), spans_shard: false, following: 0 }
     }
 }
 
@@ -54,7 +56,7 @@ impl Store {
     pub(super) fn locate_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<KeyLocation> {
         self.replica(range)?.data.prefetch(writes);
         self.shared.commands_by_range.get(usize::from(range.0)).into_iter().for_each(prefetch::value);
-        Some(KeyLocation { range, hint: Hint::of(key), spans_shard: false })
+        Some(KeyLocation { range, hint: Hint::of(key), spans_shard: false, following: 0 })
     }
 
     /// Prefetches up to [`PREFETCH_GROUP`] keys, and updates each hint with where its key was found. A single

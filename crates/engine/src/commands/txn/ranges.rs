@@ -112,6 +112,19 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// The number of keys in the run.
+    pub(in crate::commands) fn count_run(&mut self) -> usize {
+        self.log.apply_early(&mut self.ranges);
+        if let Ranges::Shard(on @ OnShard { following: 1.., .. }) = &self.ranges
+            && let Some(keys) = on.shard.count_open_run(on.home, on.following)
+        {
+            return keys;
+        }
+        let mut keys = 0;
+        self.for_each_in_run(|txn| keys += txn.keyspace().len());
+        keys
+    }
+
     /// Whether the transaction has needed more than its shard could give. Its replies are
     /// meaningless then, and it must be rolled back.
     #[inline]

@@ -80,13 +80,14 @@ impl Executor {
     fn expire_before(&mut self, replication: &mut Replication, invocation: &Invocation<'_>, ctx: &mut Context) {
         let is_scan =
             matches!(invocation.operation, Operation::Data(call, _) if call.command.work.route == Route::Scan);
-        let home = invocation.range.0;
-        let last = if is_scan { home } else { home.saturating_add(invocation.following()) };
-        for range in (home..=last).map(RangeId) {
-            if self.ranges.get(range).is_some_and(|data| data.has_expired_keys(ctx)) {
-                self.expire(replication, range, ctx);
+        let following = if is_scan { 0 } else { invocation.following };
+        let mut due = Vec::new();
+        for data in self.ranges.run(invocation.range, following).unwrap_or_default() {
+            if data.keyspace.has_expiries() && data.has_expired_keys(ctx) {
+                due.push(data.id);
             }
         }
+        due.into_iter().for_each(|range| self.expire(replication, range, ctx));
     }
 
     /// Runs a blocking command like any other, if it gets a result that no waiter is entitled to.
@@ -185,7 +186,7 @@ impl Executor {
                 findings: Findings { sampled_keys: sample_weight.map(|_| Vec::new()), ..Findings::default() },
             });
             let mut txn = Txn::on_shard(gate, (home, groups.database_of(home)), log, context);
-            txn.extend_run(invocation.following());
+            txn.extend_run(invocation.following);
             txn
         } else {
             if is_compound {
@@ -238,7 +239,7 @@ impl Executor {
                 return Err(Blocked::NeedsThread(self.ranges_to_lend(replication, &used, invocation, ctx)?));
             }
             // The shard has split since the request was planned.
-            (Some(_), _) if invocation.following() > 0 => Some(Rejection::Stale),
+            (Some(_), _) if invocation.following > 0 => Some(Rejection::Stale),
             (Some(Barrier::Moving), _) => Some(Rejection::Relocated),
             (Some(Barrier::Foreign | Barrier::Absent(_)), _) => Some(Rejection::Escaped),
             (None, None) => rejection,

@@ -2,8 +2,8 @@
 //!
 //! A command arrives in one of two ways. A *request* comes in a step of the store, and may be held.
 //! A *direct* command is read by a session from its input buffer between two steps. It is declined
-//! where it would have to wait for anything but its own replication, and the session then sends it
-//! as a request.
+//! where it would have to wait, except that a write may wait for replication. The session then sends
+//! it as a request.
 //!
 //! - A command that is blocked has had no effect.
 //! - A reply leaves only under valid leases, and only when every write that it reflects is clean
@@ -38,6 +38,8 @@ pub(crate) struct Invocation<'a> {
     pub range: RangeId,
     /// Whether a data command may use the other ranges of the shard.
     pub spans_shard: bool,
+    /// The number of ranges after the home that a command on all keys covers too.
+    pub following: u16,
     pub writes: bool,
     /// None for a direct command.
     pub request: Option<&'a PendingRequest>,
@@ -114,12 +116,6 @@ impl<'a> Invocation<'a> {
     #[inline(always)]
     pub fn requester(&self) -> Option<Session> {
         self.request.map(PendingRequest::session)
-    }
-
-    /// The number of ranges after the home that a command on all keys covers too.
-    #[inline(always)]
-    pub fn following(&self) -> u16 {
-        self.request.map_or(0, |pending| pending.request.following)
     }
 
     /// Whether the command is a script or an `EXEC`.
@@ -215,7 +211,7 @@ impl Executor {
         let has_changes = !log.is_empty();
         let publishes = log.outbox.publishes();
         let messages = (!log.outbox.is_empty()).then(|| log.outbox.take());
-        if let Some(id) = recorded_id.filter(|id| has_changes || !invocation.is_own_direct(id, ctx.shared)) {
+        if let Some(id) = recorded_id.filter(|id| !is_final || !invocation.is_own_direct(id, ctx.shared)) {
             record_reply(replication, id, has_changes, reply, ctx);
         }
         if has_changes {
@@ -229,7 +225,7 @@ impl Executor {
         if is_final || has_changes && (admission.is_unreplicated || is_clean()) {
             return Ok((Status::Replied, handled));
         }
-        let kind = ReplyKind::of(if has_changes { invocation.writes } else { publishes });
+        let kind = ReplyKind::of(if has_changes || invocation.is_direct() { invocation.writes } else { publishes });
         self.reply_later(replication, invocation.reply_to, take_reply(reply), kind, ctx);
         Ok((Status::Waiting, handled))
     }
@@ -346,7 +342,14 @@ impl Executor {
         if handled == Handled::Relocated || admission.may_reply && is_clean {
             return Ok(true);
         }
-        require(!is_direct && replication.is_head() && self.may_reply_or_wait(replication, admission, ctx))?;
+        // A write without effect, such as `SADD` of a present member, waits like any other if it can
+        // be resent. As a request, it would take the rest of its pipeline off the direct route.
+        let is_resendable = invocation.writes && invocation.id.is_some() && invocation.keyed().is_some();
+        let may_wait = match is_direct {
+            true => is_resendable && self.has_reply_room(ctx),
+            false => self.may_reply_or_wait(replication, admission, ctx),
+        };
+        require(replication.is_head() && may_wait)?;
         Ok(false)
     }
 
@@ -414,7 +417,7 @@ pub(super) fn reject(
     invocation: &Invocation<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<Handled, Blocked> {
-    require(rejection == Rejection::Stale || !invocation.is_direct() && replication.is_head())?;
+    require(!invocation.is_direct() && (rejection == Rejection::Stale || replication.is_head()))?;
     Ok(respond(reply, rejection.into()))
 }
 

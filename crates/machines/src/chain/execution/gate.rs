@@ -172,6 +172,16 @@ impl Shard for Gate<'_> {
         self.note(checked, None).is_some()
     }
 
+    fn count_open_run(&self, first: RangeId, following: u16) -> Option<usize> {
+        let is_open =
+            !self.groups.is_moving() && self.intents.is_empty() && self.held.is_none_or(HeldRequests::is_empty);
+        // A script or an `EXEC` notes each range that it uses.
+        if !is_open || self.replication.is_some() {
+            return None;
+        }
+        self.ranges.count_keys(first, following).map(|[keys, _]| keys)
+    }
+
     fn key_map(&self, database: Database) -> KeyMap {
         self.groups.key_map(database)
     }

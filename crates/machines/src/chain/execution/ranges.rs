@@ -111,6 +111,29 @@ impl Ranges {
     pub fn all(&self) -> &[RangeData] {
         self.values()
     }
+
+    /// A range and this many after it. None unless the shard has them all.
+    pub fn run(&self, first: RangeId, following: u16) -> Option<&[RangeData]> {
+        let start = self.position(first);
+        let run = self.all().get(start..=start + usize::from(following))?;
+        (run.last()?.id.0 - first.0 == following).then_some(run)
+    }
+
+    /// The number of keys in a run, and the number of those with an expiry. None if one of its ranges
+    /// is absent or lent.
+    pub fn count_keys(&self, first: RangeId, following: u16) -> Option<[usize; 2]> {
+        let mut keys = 0;
+        let mut expiring = 0;
+        for data in self.run(first, following)? {
+            // A lent keyspace is empty. Asking that first saves a cache line for each other range.
+            if data.keyspace.is_empty() && data.is_lent {
+                return None;
+            }
+            keys += data.keyspace.len();
+            expiring += data.keyspace.expiring();
+        }
+        Some([keys, expiring])
+    }
 }
 
 /// The ranges that the shard's next step must look at.

@@ -234,6 +234,7 @@ impl Executor {
             range: pending.request.range(),
             spans_shard: (pending.request.spans_shard || pending.request.following > 0)
                 && pending.kind.is_data_command(),
+            following: pending.request.following,
             writes: pending.request.write,
             request: Some(pending),
             id: pending.request.id.as_ref(),
@@ -316,22 +317,11 @@ impl Executor {
             RequestKind::Watch => data.watch_reply(replication, &words[1..], ctx),
             RequestKind::Unwatch => Reply::ok(),
             RequestKind::Kill => nothing_to_kill(),
-            RequestKind::KeyCount => self.count_keys(range, pending.request.following),
+            RequestKind::KeyCount => match self.ranges.count_keys(range, pending.request.following) {
+                Some(counts) => Reply::Array(counts.map(|count| Reply::Integer(count as i64)).into()),
+                None => errors::try_again(),
+            },
             _ => errors::unknown_command(words),
         }
-    }
-
-    /// The number of keys in some consecutive ranges, and the number of those with an expiry.
-    fn count_keys(&self, first: RangeId, following: u16) -> Reply {
-        let mut keys = 0;
-        let mut expiring = 0;
-        for range in first.0..=first.0.saturating_add(following) {
-            let Some(data) = self.ranges.get(RangeId(range)).filter(|data| !data.is_lent) else {
-                return errors::try_again();
-            };
-            keys += data.keyspace.len();
-            expiring += data.keyspace.expiring();
-        }
-        Reply::Array([keys, expiring].map(|count| Reply::Integer(count as i64)).into())
     }
 }

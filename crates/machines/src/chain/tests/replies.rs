@@ -251,16 +251,18 @@ fn a_replica_serves_only_the_first_attempt_of_a_numbered_read() {
     assert_eq!(log_bytes(&mesh, B), 0);
 }
 
+/// Runs a numbered command directly at A. Its ticket is 1,000 more than its number.
+fn call(mesh: &mut TestMesh, id: WriteId, line: &str) -> Execution {
+    let (now, args) = (mesh.now_of(A), line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
+    let way = store.locate(b"3560", true).expect("the key is in the range under test");
+    let call = DirectCall { call: Call::new(Args(&args)).expect("a data command"), way };
+    let client = Client { replica_reads: false, ticket: 1_000 + id.number, place: 0, id: Some(&id) };
+    call.execute(store, now, client, &mut ReplyWriter::building())
+}
+
 #[test]
 fn a_direct_call_is_recorded_unless_its_reply_cannot_be_lost() {
-    let call = |mesh: &mut TestMesh, id: WriteId, line: &str| {
-        let (now, args) = (mesh.now_of(A), line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
-        let way = store.locate(b"3560", true).expect("the key is in the range under test");
-        let call = DirectCall { call: Call::new(Args(&args)).expect("a data command"), way };
-        let client = Client { replica_reads: false, ticket: 1_000 + id.number, place: 0, id: Some(&id) };
-        call.execute(store, now, client, &mut ReplyWriter::building())
-    };
     let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
     let remote = first(&mesh, 1);
     let own = WriteId { sender: Sender::sessions(A, Incarnation(1), 0), ..remote };
@@ -274,4 +276,27 @@ fn a_direct_call_is_recorded_unless_its_reply_cannot_be_lost() {
     assert!(mesh.nodes[&A].store.is_clean(R));
     assert_eq!(resend(&mut mesh, A, 1, "INCR 3560"), integer(1));
     assert_eq!(call(&mut mesh, remote, "INCR 3560"), Execution::Declined);
+}
+
+#[test]
+fn a_direct_write_without_effect_waits_for_its_key_and_does_not_run_again() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
+    let sender = Sender::sessions(A, Incarnation(1), 0);
+    let ids = [1, 2, 3].map(|number| WriteId { sender, ..first(&mesh, number) });
+    for (id, line) in ids.into_iter().zip(["SADD 3560 m", "SADD 3560 m", "SREM 3560 m"]) {
+        assert_eq!(call(&mut mesh, id, line), Execution::Waiting, "{line}");
+    }
+    mesh.step(A, Input::Timer);
+    assert_eq!(mesh.outcome(1_002), None);
+    mesh.deliver();
+    assert_eq!(mesh.outcome(1_002).cloned(), integer(0));
+
+    mesh.serving(&[B]);
+    mesh.adopt_all();
+    mesh.advance(2_000);
+    mesh.lease_all();
+    let requests = vec![numbered(WriteId { sender, ..in_doubt(&mesh, 2) }, "SADD 3560 m")];
+    mesh.step(B, Input::Batch { ticket: 2_000, from: A, requests });
+    assert_eq!(mesh.outcome(2_000).cloned(), integer(0));
+    assert_eq!(mesh.execute(B, "SCARD 3560"), integer(0));
 }

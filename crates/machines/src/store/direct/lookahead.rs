@@ -3,14 +3,18 @@
 
 use std::ops::Range;
 
+use keyval_engine::commands::scan::Scan;
 use keyval_engine::commands::{Args, Call, DataCommand};
-use keyval_engine::keyspace::ElementPrefetch;
+use keyval_engine::keyspace::{CURSOR_BITS, ElementPrefetch};
 use keyval_resp as resp;
-use keyval_types::{RangeId, ShardId};
+use keyval_types::{Database, RangeId, ShardId};
 use smallvec::SmallVec;
 
 use super::{ClientOptions, DirectCall, MAX_ARGUMENTS};
 use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
+
+/// A longer `SCAN` is a request, so that other clients are served between those of a pipeline.
+const MAX_SCAN_COUNT: usize = 256;
 
 /// Up to [`PREFETCH_GROUP`] data commands, of one connection or of several.
 #[derive(Default)]
@@ -63,7 +67,19 @@ impl<'a> Lookahead<'a> {
         let first = self.arguments.len();
         let length = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments)?;
         let call = Call::new(Args(&self.arguments[first..]))?;
-        let key = call.attempt_key_in(locator)?;
+        let Some(key) = call.attempt_key_in(locator) else {
+            let location = locate_database(call, store, client)?;
+            self.commands.push(Entry {
+                command: call.command,
+                arguments: first..self.arguments.len(),
+                bytes: &input[..length],
+                range: location.range,
+                shard: locator.shard_of(location.range),
+                way: Some(self.ways.len() as u8),
+            });
+            self.ways.push(location);
+            return Some(length);
+        };
         let range = locator.range_of(key);
         let shard = locator.shard_of(range);
         let writes = call.command.writes();
@@ -130,4 +146,24 @@ impl<'a> Lookahead<'a> {
             way: entry.way.map(|index| &ways[usize::from(index)]),
         })
     }
+}
+
+/// The ranges of a `DBSIZE` or a short `SCAN`, if it needs no plan: the client's database is one run
+/// at this head, so the run's cursors are the client's.
+#[inline(never)]
+fn locate_database(call: Call<'_>, store: &Store, client: ClientOptions) -> Option<KeyLocation> {
+    let locator = client.locator(store)?;
+    let ids = locator.map().ids();
+    let is_short = |scan: Scan<'_>| scan.count <= MAX_SCAN_COUNT && scan.cursor >> CURSOR_BITS < ids.len() as u64;
+    let qualifies = match call.command.name {
+        "dbsize" => true,
+        "scan" => Scan::parse(call.args).is_ok_and(is_short),
+        _ => false,
+    };
+    let is_one_run = client.database != Database::ZERO || locator.is_packed() && !store.shared.groups.is_active();
+    let range = RangeId(ids.start);
+    let following = ids.end.checked_sub(ids.start + 1)?;
+    // The reply reflects all writes, and a direct read cannot wait for them.
+    let may_run = qualifies && client.forwards && is_one_run && store.is_head(range) && store.is_clean(range);
+    may_run.then(|| KeyLocation { range, spans_shard: following > 0, following, ..KeyLocation::default() })
 }

@@ -288,3 +288,72 @@ fn one_renewal_keeps_the_locks_of_an_attempt_in_all_ranges_of_the_shard() {
     }
     assert_eq!(send(&mut mesh, second.0, ParticipantRequest::Validate(id, second.1)), ParticipantReply::Done);
 }
+
+/// The key `@0` has a set of 10,000 members, which only a clone can copy at the head.
+fn mesh_with_large_set() -> TestMesh {
+    let mut mesh = shard_mesh();
+    let members: String = (0..10_000).map(|number| format!(" m{number}")).collect();
+    mesh.run_on_shard(&format!("SADD @0{members}"));
+    mesh
+}
+
+#[test]
+fn a_script_that_raises_an_error_keeps_its_clone() {
+    let mut mesh = mesh_with_large_set();
+    let reply = mesh.run_on_shard("EVAL redis.call('copy','@0','@3')~error('late') 0");
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("late")), "{reply:?}");
+    assert_eq!(mesh.nodes[&A].store.transfers().recipes_sent, 1);
+    assert_eq!(mesh.run_on_shard("SCARD @3"), Reply::Integer(10_000));
+    assert_eq!(mesh.digests(B), mesh.digests(A));
+}
+
+#[test]
+fn a_script_that_leaves_the_shard_takes_its_clone_back() {
+    let mut mesh = mesh_with_large_set();
+    let before = mesh.digests(A);
+    let ticket = mesh.submit_in(A, for_shard("EVAL redis.call('copy','@0','@3')~redis.call('get','@5') 0"));
+    mesh.deliver();
+    assert_eq!(mesh.outcome(ticket), ESCAPED);
+    assert_eq!(mesh.nodes[&A].store.keyspace(RangeId(3)).unwrap().element_count(), 0);
+    assert_eq!([mesh.digests(A), mesh.digests(B)], [before; 2]);
+}
+
+#[test]
+fn the_replies_to_a_clone_and_to_a_direct_pop_wait_for_the_replica() {
+    let mut mesh = mesh_with_large_set();
+    mesh.run_on_shard("RPUSH @4 job");
+    let popped = texts(&[&key_in(4), "job"]);
+    for (line, reply) in [("COPY @0 @3", Reply::Integer(1)), ("RENAME @3 @0", Reply::ok()), ("BRPOP @4 0", popped)] {
+        let (execution, ticket) = mesh.call_on_shard(line, None);
+        assert_eq!(execution, Some(Execution::Waiting), "{line}");
+        mesh.advance(10);
+        // The acknowledgement of a clone's records is not enough, because its key is another write.
+        while mesh.digests(B) != mesh.digests(A) {
+            while mesh.deliver_one(B, A, false) {}
+            assert_eq!(mesh.outcome(ticket), None, "{line}");
+            assert!(mesh.deliver_one(A, B, false), "{line}");
+        }
+        assert_eq!(mesh.outcome(ticket), None, "{line}");
+        mesh.deliver();
+        assert_eq!(mesh.outcome(ticket), Some(&Outcome::Replied(reply)), "{line}");
+    }
+    assert_eq!(mesh.nodes[&A].store.transfers().recipes_sent, 2);
+}
+
+#[test]
+fn a_count_or_a_short_scan_runs_directly_only_on_a_whole_and_clean_database() {
+    assert_eq!(shard_mesh().call_on_shard("DBSIZE", None).0, None);
+    let mut mesh = founder(Archiving::Off);
+    let all: Vec<RangeId> = (0..16).map(RangeId).collect();
+    mesh.regroup(&all, &[&all]);
+    mesh.add_replica(B);
+    for line in ["DBSIZE", "SCAN 0"] {
+        assert_eq!(mesh.call_on_shard(line, None).0, Some(Execution::Replied), "{line}");
+    }
+    for line in ["FLUSHDB", "SCAN 0 COUNT 5000", "SCAN 9000000000000000"] {
+        assert_eq!(mesh.call_on_shard(line, None).0, None, "{line}");
+    }
+    mesh.submit_in(A, for_shard("SET @9 v"));
+    assert_eq!(mesh.call_on_shard("DBSIZE", None).0, None);
+    assert_eq!(mesh.run_request(RangeRequest { following: 15, ..request("DBSIZE") }), Reply::Integer(4));
+}

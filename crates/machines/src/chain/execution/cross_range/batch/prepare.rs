@@ -143,6 +143,7 @@ impl Executor {
                 operation: Operation::Participant,
                 range: id.range,
                 spans_shard: false,
+                following: 0,
                 writes: true,
                 request: None,
                 id: None,
