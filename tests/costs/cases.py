@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 KEYS = 5000
 VALUE = "v" * 64
+BITS = 1 << 19
 
 THREE_KEYS_SCRIPT = "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1])) return redis.call('INCR', KEYS[3])"
 
@@ -46,11 +47,17 @@ def numbers(first, count):
     return range(first, first + count)
 
 
+def scored(first, count):
+    return [word for number in numbers(first, count) for word in (number * 7919 % 10_007, f"member:{number:08}")]
+
+
 # What the workloads read, besides the strings.
 COLLECTIONS = [
     *(["RPUSH", "backlog", *numbers(first, 500)] for first in range(0, 1000, 500)),
     *(["SADD", "members", *(f"member:{number}" for number in numbers(first, 500))] for first in range(0, 3000, 500)),
     *(["PFADD", f"day:{first // 2500}", *numbers(first, 500)] for first in range(0, 5000, 500)),
+    *(["ZADD", f"board:{first // 5000}", *scored(first, 500)] for first in range(0, 10_000, 500)),
+    ["SETRANGE", "bitmap", 0, "U" * (BITS // 8)],
 ]
 
 # The commands that a client sends together, from a seeded generator and a number that is new each time.
@@ -63,11 +70,14 @@ WORKLOADS = {
     "job": lambda *_: [evalsha(JOB_SCRIPT, ["q:id", "q:job:", "q:wait", "q:events", "q:done"], VALUE)],
     "MULTI": lambda *_: [["MULTI"], ["SADD", "queues", "default"], ["LPUSH", "queue:default", VALUE], ["EXEC"]],
     "DBSIZE": lambda *_: [["DBSIZE"]],
+    "INFO": lambda *_: [["INFO"]],
     "SCAN": lambda *_: [["SCAN", 0, "COUNT", 100]],
     "BRPOP": lambda *_: [["BRPOP", "urgent", "backlog", 0]],
     "GET-SET": lambda random, turn: [["GET", key(turn)], ["SET", key(random.randrange(KEYS)), VALUE]],
     "STORE-DEL": lambda *_: [["SUNIONSTORE", "union", "members"], ["DEL", "union"]],
     "COPY": lambda *_: [["COPY", "members", "copy", "REPLACE"]],
+    "ZUNIONSTORE": lambda *_: [["ZUNIONSTORE", "total", 2, "board:0", "board:1"]],
+    "SETBIT-20": lambda random, _: [["SETBIT", "bitmap", random.randrange(BITS), bit % 2] for bit in range(20)],
     "PFCOUNT": lambda *_: [["PFCOUNT", "day:0"]],
     "PFMERGE": lambda *_: [["PFMERGE", "week", "day:0", "day:1"]],
 }
@@ -117,14 +127,17 @@ LIMITS = {
         lone("SET"): 1.25,
         saturated("SET", is_forwarded=True): 1.2,
         saturated("job", rounds=4): 0.75,
-        lone("DBSIZE"): 9.0,
-        lone("SCAN"): 2.6,
+        lone("DBSIZE"): 1.8,
+        lone("INFO"): 1.8,
+        lone("SCAN"): 1.4,
         saturated("BRPOP", rounds=4): 1.2,
         saturated("GET-SET", rounds=4): 0.8,
         saturated("PFCOUNT", rounds=4): 2.4,
         lone("PFMERGE"): 2.5,
-        large("STORE-DEL"): 1.4,
+        large("STORE-DEL"): 1.0,
         large("COPY"): 0.6,
+        large("ZUNIONSTORE"): 1.25,
+        lone("SETBIT-20"): 1.3,
     },
     Layout(is_spread=False, workers=7): {
         lone("GET"): 1.2,
