@@ -49,3 +49,30 @@ fn no_command_transaction_or_script_of_a_packed_mesh_uses_a_coordinator() {
     let mut cluster = Client::connect(&mesh.nodes[0].cluster, PATIENCE).expect("the node runs");
     assert_eq!(show(&[cluster.ask(&["MSET", "a", "1", "b", "2"]).expect("a reply")]), "CROSSSLOT");
 }
+
+/// The head runs these commands directly, and the other nodes plan them.
+#[test]
+fn every_node_of_a_packed_mesh_gives_the_same_count_and_the_same_pages_of_a_scan() {
+    let mesh = pinned::start(plan(3, 2).with_spread("never"));
+    let mut clients = [0, 1, 2].map(|node| connect(&mesh, node));
+    let mut ask_all = |arguments: &[&str]| {
+        let [first, second, third] = clients.each_mut().map(|client| client.ask(arguments).expect("a reply"));
+        assert_eq!([&second, &third], [&first; 2], "{arguments:?}");
+        first
+    };
+    for (database, keys) in [("0", 300), ("1", 50)] {
+        ask_all(&["SELECT", database]);
+        (0..keys).for_each(|key| drop(ask_all(&["SET", &key.to_string(), "v"])));
+        assert_eq!(ask_all(&["DBSIZE"]), Reply::Integer(keys));
+        let mut cursor = String::from("0");
+        let mut found = 0;
+        while found == 0 || cursor != "0" {
+            let Reply::Array(page) = ask_all(&["SCAN", &cursor]) else { panic!("no page") };
+            let [Reply::Bulk(next), Reply::Array(listed)] = &page[..] else { panic!("{page:?}") };
+            assert!(found > 0 || !listed.is_empty());
+            cursor.clone_from(next);
+            found += listed.len() as i64;
+        }
+        assert_eq!(found, keys);
+    }
+}
