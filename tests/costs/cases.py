@@ -133,7 +133,7 @@ LIMITS = {
         saturated("BRPOP", rounds=4): 1.2,
         saturated("GET-SET", rounds=4): 0.8,
         saturated("PFCOUNT", rounds=4): 2.4,
-        lone("PFMERGE"): 2.5,
+        lone("PFMERGE"): 1.55,
         large("STORE-DEL"): 1.0,
         large("COPY"): 0.6,
         large("ZUNIONSTORE"): 1.25,

@@ -95,9 +95,15 @@ fn pfmerge(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
 
 /// Adds a union to the HyperLogLog of a key.
 pub(super) fn merge(txn: &mut Txn<'_>, key: &[u8], union: &Union) -> Result<(), CommandError> {
-    let (mut sketch, expires_ms) = load(Str::peek(txn, key)?)?;
+    let old = Str::peek(txn, key)?;
+    let (mut sketch, expires_ms) = load(old)?;
     sketch.merge(union)?;
-    txn.put(key, sketch.as_bytes(), expires_ms);
+    if old.is_some_and(|old| old.equals(sketch.as_bytes())) {
+        // The key counts as written all the same, and this is its shortest change.
+        txn.set_expiry(key, expires_ms);
+    } else {
+        txn.put(key, sketch.as_bytes(), expires_ms);
+    }
     txn.notify(KeyspaceEvents::STRING, "pfadd", key);
     Ok(())
 }

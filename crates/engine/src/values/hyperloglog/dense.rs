@@ -1,33 +1,39 @@
 //! Works on all registers at once, in loops that compile to vector instructions. Eight registers
 //! are six bytes when *packed*, and one word otherwise.
 
-/// The registers of one step, which stay in the fastest cache.
-const STEP_REGISTERS: usize = 512;
+use fearless_simd::prelude::*;
+use fearless_simd::{Level, dispatch, u8x16, u8x32, u32x8};
 
 const PACKED_BYTES: usize = 6;
 const WORD_BYTES: usize = size_of::<u64>();
 
-/// Unpacking splits a word three times. Each time, the bits under a mask stay, and the others move up.
-const SPLITS: [(u64, u32); 3] = [(0x0000_0000_00ff_ffff, 8), (0x0000_0fff_0000_0fff, 4), (0x003f_003f_003f_003f, 2)];
+/// Packing closes the gaps in a word in three steps. In each, the bits under a mask stay, and the others move down.
+const JOINS: [(u64, u32); 3] = [(0x003f_003f_003f_003f, 2), (0x0000_0fff_0000_0fff, 4), (0x0000_0000_00ff_ffff, 8)];
 
 /// Raises each register to at least its packed counterpart.
 pub(super) fn unpack_into(registers: &mut [u8], packed: &[u8]) {
-    const WORDS: usize = STEP_REGISTERS / WORD_BYTES;
-    let steps = registers.as_chunks_mut::<STEP_REGISTERS>().0;
-    for (registers, packed) in steps.iter_mut().zip(packed.as_chunks::<{ WORDS * PACKED_BYTES }>().0) {
-        let mut words = [0; WORDS];
-        for (word, [a, b, c, d, e, f]) in words.iter_mut().zip(packed.as_chunks::<PACKED_BYTES>().0) {
-            *word = u64::from(u32::from_le_bytes([*a, *b, *c, *d])) | u64::from(u16::from_le_bytes([*e, *f])) << 32;
-        }
-        let unpack = |word| SPLITS.iter().fold(word, |word: u64, (mask, shift)| word & mask | (word & !mask) << shift);
-        raise_all(registers, words.map(|word| unpack(word).to_le_bytes()).as_flattened());
+    dispatch!(Level::new(), simd => unpack_vectors(simd, registers, packed));
+}
+
+#[inline(always)]
+fn unpack_vectors<S: Simd>(simd: S, registers: &mut [u8], packed: &[u8]) {
+    // Each lane of 32 bits gets three bytes. The upper half of the vector is loaded four bytes early,
+    // so that it ends with the 24 packed bytes.
+    const SPREAD: [u8; 32] =
+        [0, 1, 2, 2, 3, 4, 5, 5, 6, 7, 8, 8, 9, 10, 11, 11, 4, 5, 6, 6, 7, 8, 9, 9, 10, 11, 12, 12, 13, 14, 15, 15];
+    let spread = u8x32::from_slice(simd, &SPREAD);
+    for (registers, packed) in registers.as_chunks_mut::<32>().0.iter_mut().zip(packed.as_chunks::<24>().0) {
+        let bytes = simd.combine_u8x16(u8x16::from_slice(simd, &packed[..16]), u8x16::from_slice(simd, &packed[8..]));
+        let bits: u32x8<S> = simd.swizzle_dyn_within_blocks_u8x32(bytes, spread).bitcast();
+        let ranks = (bits & 0x3f) | ((bits << 2) & 0x3f00) | ((bits << 4) & 0x3f_0000) | ((bits << 6) & 0x3f00_0000);
+        simd.max_u8x32(u8x32::from_slice(simd, registers), ranks.bitcast()).store_slice(registers);
     }
 }
 
 pub(super) fn pack(registers: &[u8], packed: &mut [u8]) {
     for (packed, word) in packed.as_chunks_mut::<PACKED_BYTES>().0.iter_mut().zip(registers.as_chunks().0) {
         let join = |word: u64, (mask, shift): &(u64, u32)| word & mask | (word & !mask) >> shift;
-        let word = SPLITS.iter().rev().fold(u64::from_le_bytes(*word), join);
+        let word = JOINS.iter().fold(u64::from_le_bytes(*word), join);
         packed.copy_from_slice(&word.to_le_bytes()[..PACKED_BYTES]);
     }
 }
@@ -57,8 +63,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_registers_at_once_equal_one_at_a_time(packed in vec(any::<u8>(), STEP_REGISTERS * 3 / 2)) {
-            let mut registers = vec![0; 2 * STEP_REGISTERS];
+        fn all_registers_at_once_equal_one_at_a_time(packed in vec(any::<u8>(), 768)) {
+            let mut registers = vec![0; 1_024];
             unpack_into(&mut registers, &packed);
             for (index, rank) in registers.iter().enumerate() {
                 let group = &packed[index / GROUP_REGISTERS * GROUP_BYTES..];

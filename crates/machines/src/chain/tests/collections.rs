@@ -274,3 +274,15 @@ fn a_read_waits_for_a_write_to_an_element() {
     mesh.deliver();
     assert_eq!(mesh.outcome(read), Some(&Outcome::Replied(Reply::text("new"))));
 }
+
+#[test]
+fn a_merge_that_raises_no_register_is_a_short_write() {
+    let mut mesh = archived_pair();
+    mesh.fill("PFADD day", " {}", 5_000);
+    assert!(mesh.cost("PFMERGE week day").0 > 12_000);
+    mesh.succeed("EXPIREAT week 9000000000");
+    assert!((1..200).contains(&mesh.cost("PFMERGE week day").0));
+    assert_eq!(mesh.succeed("EXPIRETIME week"), Reply::Integer(9_000_000_000));
+    assert_eq!(mesh.succeed("PFCOUNT week"), mesh.succeed("PFCOUNT day"));
+    mesh.assert_equal(&[A, B]);
+}
