@@ -25,7 +25,6 @@ quick_tests_on_a_spread_mesh() {
 # Only a build with debug assertions obeys the variable.
 with_every_value_compressed() (
   export KEYVAL_TEST_COMPRESS_ALL=1
-  cargo_test() { "${CARGO:-cargo}" test --locked --no-fail-fast "$@"; }
   tests/programs/install.sh || exit
   status=0
   cargo_test --test offline -- commands:: || status=1
@@ -47,7 +46,7 @@ computing_parts() {
   part costs count_costs
 }
 
-if [ "${parts[*]}" = costs ] || [ "${parts[*]}" = compressed ] || stage build build; then
+if [ "${parts[*]}" = costs ] || stage build build; then
   start_in_background computing_parts
   part cluster run_ignored slow $((3 * $(nproc) / 2)) --test cluster
   part spread quick_tests_on_a_spread_mesh

@@ -13,6 +13,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::compression::{Compressor, Encoder, Goal};
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;
@@ -124,6 +125,9 @@ impl World {
         let done = execute(keyspace, self.view.now, &request.words);
         for change in &done.changes {
             keyspace.apply(change);
+        }
+        if !done.changes.is_empty() && std::env::var_os("KEYVAL_TEST_COMPRESS_ALL").is_some() {
+            Compressor::run(Goal::Everything, &Encoder::new(Default::default(), b"a key and its value"), keyspace);
         }
         let only_deletes = || done.changes.iter().all(|change| matches!(change, Change::Delete(_)));
         assert!(request.write || only_deletes(), "{request:?} is a read, and a read may only delete expired keys");

@@ -67,11 +67,11 @@ impl CloneSource<'_> {
         let mut encoded = Vec::with_capacity(self.large.data_bytes() + RECORD_BYTES * self.large.stored_len());
         let mut key = self.id.to_bytes().to_vec();
         let id_bytes = key.len();
-        for element in self.large.stored_range(0..usize::MAX).keyed() {
+        self.large.stored_range(0..usize::MAX).stream_keyed(|element| {
             key.truncate(id_bytes);
             key.extend_from_slice(&element.subkey);
             put_change(&mut encoded, ChangeRef::PutElement(&key, element.value, element.expires_ms));
-        }
+        });
         for subkey in self.large.tombstones().subkeys() {
             let key = self.id.tombstones().element_key(subkey);
             put_change(&mut encoded, ChangeRef::PutElement(&key, DataRef::Among(&[]), None));
@@ -105,5 +105,20 @@ impl Keyspace {
     pub fn insert_clone(&mut self, clone: CollectionClone) {
         assert!(self.large.get(clone.id).is_none(), "a clone has an unused id");
         self.large.insert(clone.id, clone.large);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Kind;
+
+    #[test]
+    fn an_empty_collection_is_not_cloned_under_any_limits() {
+        let source = CloneSource { large: &Large::new(Kind::Stream), id: Keyspace::new().unused_id(Kind::Stream) };
+        assert!(source.encode().is_empty());
+        for limits in [CloneLimits::default(), CloneLimits { min_elements: 0, max_bytes: u32::MAX }] {
+            assert!(!source.is_within(limits, 0), "{limits:?}");
+        }
     }
 }
