@@ -22,7 +22,7 @@ quick_tests_on_a_spread_mesh() {
   KEYVAL_SPREAD=always cargo_test --test cluster -- --test-threads $((3 * $(nproc) / 2))
 }
 
-# Only a build with debug assertions obeys the variable.
+# A release build ignores the variable.
 with_every_value_compressed() (
   export KEYVAL_TEST_COMPRESS_ALL=1
   tests/programs/install.sh || exit

@@ -21,7 +21,6 @@ use keyval_messages::node::load::GetGroupsReport;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 pub use copies::{check_packed_fit, check_plain_fit, check_room};
-pub use copies::{check_packed_fit, check_room};
 pub use destination::prepare_destination;
 pub use memory::{memory_report, own_memory_report};
 pub use size::check_fit;
