@@ -128,7 +128,7 @@ impl<'a> Bench<'a> {
 }
 
 /// Wraps a packed mesh, for clients of its head.
-fn by_head(mesh: Mesh) -> Result<Peer, String> {
+pub(super) fn by_head(mesh: Mesh) -> Result<Peer, String> {
     let roster: Nodes = servers::json(&mesh.described[0].client, "NODES")?;
     let head = roster.nodes.iter().max_by_key(|node| node.heads).ok_or("the mesh has no node")?;
     let described = mesh.described.iter().find(|node| node.name == head.name).ok_or("the head is unknown")?;

@@ -7,7 +7,7 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use super::dataset::repeated;
-use super::{check_full, node, scaled, valkey};
+use super::{cache_mesh, check_full, scaled, valkey};
 use crate::load::protocol::key_name;
 use crate::load::sequence::Zipf;
 use crate::resident::connect;
@@ -24,7 +24,7 @@ const BATCHES: u32 = 15_000;
 
 pub(super) fn run(stage: &Stage, records: &[Bytes], folder: &Folder, results: &mut Results) -> Result<(), String> {
     let limit = scaled(stage, LIMIT);
-    let ours = node("auto", limit, folder, results)?;
+    let ours = cache_mesh(stage, "auto", limit, folder, results)?;
     let theirs = valkey(&["--maxmemory", &limit.to_string(), "--maxmemory-policy", "allkeys-lru"], folder, results)?;
     results.cache_misses = Some(CacheMisses {
         keyval: miss_ratio(stage, &ours, records)?,

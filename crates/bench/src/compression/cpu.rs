@@ -1,11 +1,12 @@
-//! The CPU of `GET` and `SET` on one node that compresses, beside one that does not.
+//! The CPU of `GET` and `SET` on a packed mesh that compresses, beside one that does not.
 
 use std::cell::Cell;
 
 use bytes::Bytes;
 
 use super::{
-    PART, PLAIN, RANDOM, RECORDS, VALUE_BYTES, check_full, node, random_values, say_sizes, scaled, wait_for_compression,
+    PART, PLAIN, RANDOM, RECORDS, VALUE_BYTES, cache_mesh, check_full, random_values, say_sizes, scaled,
+    wait_for_compression,
 };
 use crate::contest::{case, contest_by};
 use crate::load::protocol::{Codec, Verb};
@@ -55,7 +56,7 @@ fn measure(
 ) -> Result<(), String> {
     let keys = scaled(stage, KEYS);
     let (mode, limit) = if verb == Verb::Get { ("always", 0) } else { ("auto", scaled(stage, CACHE_LIMIT)) };
-    let peers = [node(mode, limit, folder, results)?, node("off", limit, folder, results)?];
+    let peers = [cache_mesh(stage, mode, limit, folder, results)?, cache_mesh(stage, "off", limit, folder, results)?];
     let writes = |first, count| Sequence::Each { verb: Verb::Set, first, count, step: 1 };
     for peer in &peers {
         Load::at(peer, writes(0, keys), codec.clone(), 16, 1).run_through(&peer.cpu, &results.cores)?;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use super::breadth::by_head;
 use super::resident::{resident_of_each, wait_after};
 use super::results::{CompressedMemory, Results};
 use super::servers::{self, Folder, Peer};
@@ -161,11 +162,11 @@ fn valkey(options: &[&str], folder: &Folder, results: &mut Results) -> Result<Op
     Ok(valkey)
 }
 
-/// Starts one node that evicts by LRU. A limit of zero is none.
-fn node(mode: &str, limit: u32, folder: &Folder, results: &mut Results) -> Result<Peer, String> {
+/// Starts a packed mesh that evicts by LRU. A limit of zero is none.
+fn cache_mesh(stage: &Stage, mode: &str, limit: u32, folder: &Folder, results: &mut Results) -> Result<Peer, String> {
     let limit = limit.to_string();
     let memory = [("memory.compress", mode), ("memory.max", &limit), ("memory.policy", "allkeys-lru")];
-    let peer = servers::alone(None, folder, &[PACKED, memory].concat(), &results.cores)?;
+    let peer = by_head(setups::meshes(stage, folder, &[PACKED, memory].concat(), &results.cores)?.remove(0))?;
     results.met(&peer);
     Ok(peer)
 }

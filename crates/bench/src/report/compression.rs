@@ -15,7 +15,7 @@ pub(super) fn section(runs: &[Results]) -> String {
         text += &table(&head, run.compressed.iter().map(memory_row));
     }
     if let Some(run) = newest_with(runs, PART) {
-        let head = ["CPU of one node, 1 kB values", "Clients", "On, µs", "Off, µs", "On / off"];
+        let head = ["CPU of three nodes, 1 kB values", "Clients", "On, µs", "Off, µs", "On / off"];
         text += &table(&head, run.cases_of(PART).map(cpu_row));
     }
     if let Some(CacheMisses { keyval, valkey }) = runs.iter().rev().find_map(|run| run.cache_misses) {

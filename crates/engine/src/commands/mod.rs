@@ -69,6 +69,8 @@ mod usage;
 mod write_limit;
 
 #[cfg(test)]
+mod compression_tests;
+#[cfg(test)]
 mod hash_and_set_tests;
 #[cfg(test)]
 mod removal_tests;

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use keyval_types::Database;
 use zstd::zstd_safe::{CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, compress_bound};
 
-const LEVEL: i32 = 3;
+/// Level 3 leaves a sixteenth fewer bytes of JSON, and takes a third longer.
+const LEVEL: i32 = 1;
 
 thread_local! {
     // Working memory only: no frame depends on what a context has done before.

@@ -14,8 +14,6 @@
 mod codec;
 pub(crate) mod copies;
 mod loading;
-#[cfg(test)]
-mod tests;
 mod training;
 mod values;
 mod walk;

@@ -1,3 +1,5 @@
+//! Commands on compressed values, and the walk that compresses them.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -5,8 +7,9 @@ use keyval_messages::client::Reply;
 use keyval_types::{Database, Now};
 use twox_hash::XxHash3_64;
 
-use super::*;
-use crate::commands::{Options, execute_with};
+use super::{Options, execute_with};
+use crate::keyspace::Keyspace;
+use crate::keyspace::compression::{Compressor, Cursor, Encoder, Goal, Sizes, TrainingSample, take_copied_bytes};
 
 fn random(seed: u64, number: u64) -> u64 {
     XxHash3_64::oneshot_with_seed(seed, &number.to_le_bytes())
