@@ -98,7 +98,7 @@ impl Dictionary {
             events.push(self.event(EventKind::ChainsChanged, Some(holders[0].node), vec![range], text));
         }
         if !fillers.is_empty() {
-            let text = "ranges were created ahead of a key group, and stay empty until they are used";
+            let text = "the ranges before that of a key group were created too, and stay empty until they are used";
             events.push(self.event(EventKind::ChainsChanged, None, fillers, text.into()));
         }
         Ok(events)

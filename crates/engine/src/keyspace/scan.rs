@@ -162,7 +162,7 @@ impl Keyspace {
     /// its value resembles those of others.
     pub(crate) fn plain_bytes(&self, Sample { entry, bytes, .. }: &Sample<'_>) -> usize {
         if entry.is_compressed() {
-            return super::record::MAX_OVERHEAD_BYTES + entry.key().len() + entry.data_len();
+            return super::page::capacity(super::record::MAX_OVERHEAD_BYTES + entry.key().len() + entry.data_len());
         }
         self.large_collection(*entry).map_or(*bytes, |large| bytes - large.memory() + large.plain_memory())
     }
