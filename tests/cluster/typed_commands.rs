@@ -108,7 +108,10 @@ fn a_replica_serves_typed_reads_with_read_any() {
     for (read, expected) in [("ZRANGE @ 7 7 WITHSCORES", "member7 7"), ("ZINTERCARD 2 @ @", "500")] {
         until(read, Duration::from_secs(20), || flat(&call(&mut reader, &read.replace('@', &tag))) == expected);
     }
-    assert!(flat(&call(&mut reader, &format!("ZPOPMIN {tag}"))).starts_with("MOVED "));
+    // A connection that has just been redirected would be forwarded for a moment.
+    let mut writer = connect(&mesh.nodes[0].cluster);
+    call(&mut writer, "READONLY");
+    assert!(flat(&call(&mut writer, &format!("ZPOPMIN {tag}"))).starts_with("MOVED "));
 }
 
 #[test]
