@@ -89,6 +89,12 @@ fn a_drain_that_a_reboot_interrupted_is_cancelled() {
     // Only in a spread mesh does every drone hold data. At this budget, moving it takes minutes.
     let settings = [("KEYVAL__PLACEMENT__SPREAD", "always"), ("KEYVAL__PLACEMENT__BUDGET", "16KiB")];
     let [mut drone, mut other, mut founder] = up_with(&settings);
+    // The drain of a drone without ranges would end at once.
+    until("every drone heads ranges", || {
+        let roster = founder.exec(&["keyval", "ctl", "nodes", "--json"]).unwrap_or_default();
+        let roster: serde_json::Value = serde_json::from_str(&roster).unwrap_or_default();
+        roster["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heads"].as_u64() > Some(0)))
+    });
     let mut client = founder.client();
     for key in (0..64).map(|number| format!("large:{number}")) {
         until("the value is written", || client.call(&["SET", &key, &"x".repeat(500_000)]).is_ok());
