@@ -92,7 +92,7 @@ fn a_drain_that_a_reboot_interrupted_is_cancelled() {
     // The drain of a drone without ranges would end at once.
     until("every drone heads ranges", || {
         let roster = founder.exec(&["keyval", "ctl", "nodes", "--json"]).unwrap_or_default();
-        let roster: serde_json::Value = serde_json::from_str(&roster).unwrap_or_default();
+        let roster: Value = serde_json::from_str(&roster).unwrap_or_default();
         roster["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heads"].as_u64() > Some(0)))
     });
     let mut client = founder.client();

@@ -181,3 +181,16 @@ fn the_walk_frees_a_retired_dictionary() {
     Compressor::run(Goal::Idle, &encoder(2), &mut keyspace);
     assert_eq!((Arc::strong_count(old.dictionary()), keyspace.digest()), (1, digest));
 }
+
+#[test]
+fn a_quick_walk_finds_a_written_value_without_looking_at_the_others() {
+    let mut keyspace = Keyspace::new();
+    (0..5_000).for_each(|number| _ = run(&mut keyspace, &format!("SET k{number} {}", record(number, 8))));
+    // The second walk settles the pages that the first has merged.
+    (0..2).for_each(|_| Compressor::run(Goal::AllButHot, &encoder(0), &mut keyspace));
+    run(&mut keyspace, &format!("MSET k7 {0} new {0}", record(1, 8)));
+    let mut compressor = compressor(Goal::AllButHot, 5_000);
+    compressor.skips_settled = true;
+    assert!(compressor.step(&encoder(0), &mut keyspace, &mut Cursor::default()));
+    assert!(keyspace.keys().all(|entry| entry.is_compressed()));
+}

@@ -41,6 +41,8 @@ pub(super) struct Page {
     count: u16,
     /// The bytes of `buffer` that slots and records take.
     used: u16,
+    /// Whether the walk of compression has left nothing for later here, and no value was written since.
+    pub is_settled: bool,
 }
 
 impl Page {
@@ -68,6 +70,7 @@ impl Page {
             external: (long > 0).then(|| Box::new(External::with_capacity(long.into()))),
             count: count as u16,
             used: used as u16,
+            is_settled: false,
         };
         let mut offset = 0;
         for (slot, (hash, key, Value { data, expires_ms })) in entries[..count].iter_mut().enumerate() {
@@ -277,6 +280,7 @@ impl Page {
 
     /// Replaces the value and expiry of the entry at index `slot`.
     pub fn replace(&mut self, slot: usize, entry: Entry<'_>, access: Access) {
+        self.is_settled = false;
         let Entry { key, raw_value: value, expires_ms, is_collection, .. } = entry;
         let old = self.record(slot);
         let (old_key, old_value, old_len) = (external(old.key), external(old.value), old.len());
@@ -320,6 +324,7 @@ impl Page {
         }
         record::set_access(bytes, used(access));
         record::set_form(bytes, Form::Plain);
+        self.is_settled = false;
         true
     }
 
@@ -343,8 +348,10 @@ impl Page {
         let Record { access, key, expires_ms, is_collection, .. } = self.record(slot);
         // An external key keeps its index, whatever key is given.
         let key = if let Field::Inline(key) = key { key.to_vec() } else { Vec::new() };
+        let is_settled = self.is_settled && form == Form::Compressed;
         self.replace(slot, Entry::plain(&key, DataRef::Among(value), expires_ms, is_collection), access);
         record::set_form(self.tail_mut(slot), form);
+        self.is_settled = is_settled;
     }
 
     /// Sets or clears the expiry of the entry at index `slot`.
@@ -524,6 +531,7 @@ impl Page {
         let (slots_len, offset) = (self.slots_len(), self.records_len() + length);
         self.buffer.copy_within(SLOT_BYTES * slot..slots_len, SLOT_BYTES * (slot + 1));
         self.count += 1;
+        self.is_settled = false;
         self.used += (SLOT_BYTES + length) as u16;
         self.set_slot(slot, upper, offset);
         &mut self.tail_mut(slot)[..length]

@@ -79,6 +79,8 @@ pub struct Compressor {
     pub seconds: u32,
     /// Whether the encoder is new, so that it may do better where earlier ones have tried.
     pub retries: bool,
+    /// Whether to look only at the plain values of the pages that are not settled.
+    pub skips_settled: bool,
     /// How many more bytes of hot keys may stay plain.
     pub hot_bytes: usize,
     /// By how many more bytes values may grow when they become plain.
@@ -127,14 +129,20 @@ impl Compressor {
     fn visit_page(&mut self, encoder: &Encoder, dictionary: Option<u8>, keyspace: &mut Keyspace, cursor: &mut Cursor) {
         let location = &mut cursor.location;
         self.spent += NODE_COST;
-        let Some(branch) = keyspace.branches.get(location.branch) else {
+        let Some(branch) = keyspace.branches.get_mut(location.branch) else {
             cursor.are_keys_done = true;
             return;
         };
+        if self.skips_settled && location.slot == 0 {
+            let settled = branch.pages.iter().skip(location.page).take_while(|page| page.is_settled).count();
+            location.page += settled;
+            self.spent += settled;
+        }
         if location.page >= branch.pages.len() {
             *location = Location { branch: location.branch + 1, ..Location::default() };
             return;
         }
+        branch.pages[location.page].is_settled |= location.slot == 0;
         let mut has_changed = false;
         while location.slot < keyspace.page(*location).count() {
             let visited = *location;
@@ -156,7 +164,12 @@ impl Compressor {
     fn visit_key(&mut self, encoder: &Encoder, dictionary: Option<u8>, keyspace: &mut Keyspace, at: Location) -> bool {
         self.spent += KEY_COST;
         let (form, access) = keyspace.page(at).form_and_access(at.slot);
-        if form == Form::Incompressible && !self.retries && self.goal != Goal::Everything {
+        let is_done = match form {
+            Form::Plain => false,
+            Form::Compressed => self.skips_settled,
+            Form::Incompressible => !self.retries && self.goal != Goal::Everything,
+        };
+        if is_done {
             return false;
         }
         let entry = keyspace.entry(at);
@@ -169,7 +182,11 @@ impl Compressor {
             }
             let treatment = self.treatment(access, length, 0);
             self.deferred_bytes += if treatment == Treatment::Keep { length } else { 0 };
-            if treatment != Treatment::Compress || !self.tries_next() {
+            if treatment != Treatment::Compress {
+                keyspace.branches[at.branch].pages[at.page].is_settled = false;
+                return false;
+            }
+            if !self.tries_next() {
                 return false;
             }
             let Some(stored) = self.compress_entry(encoder, dictionary, entry) else {

@@ -9,9 +9,9 @@ use keyval_types::{Database, Instant};
 
 /// A database is sampled again after the store has taken writes of one part in this many of its size,
 /// or at this age. Such trainings keep a distance, so that they take little of a core.
-const TURNOVER_DIVISOR: usize = 4;
+const TURNOVER_DIVISOR: usize = 2;
 const MAX_AGE: Duration = Duration::from_secs(600);
-const RETRAINING_PAUSE: Duration = Duration::from_secs(10);
+const RETRAINING_PAUSE: Duration = Duration::from_secs(30);
 
 /// The state of a database when it was sampled.
 #[derive(Clone, Copy, Debug)]

@@ -20,6 +20,10 @@ const MAX_REST: Duration = Duration::from_secs(300);
 const FRUITLESS_DIVISOR: usize = 100;
 const REST_FACTOR: u32 = 8;
 
+/// Most rounds look only at what was written. After this pause and a multiple of its own time, a full
+/// round also finds the compressed keys that are hot, or whose dictionary is retired.
+const FULL_ROUND_PAUSE: Duration = Duration::from_secs(10);
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Visited {
     /// The uncompressed bytes that the last visit has seen and left for good. Any more are pending.
@@ -41,6 +45,7 @@ pub(super) struct Pass {
     changed_bytes: usize,
     began: Option<Instant>,
     rests_until: Instant,
+    next_full_round: Instant,
 }
 
 impl Pass {
@@ -92,6 +97,9 @@ impl Pass {
         let is_fruitless = std::mem::take(&mut self.changed_bytes) < held / FRUITLESS_DIVISOR;
         let rest = if is_fruitless { now.since(began) * REST_FACTOR } else { MIN_REST };
         self.rests_until = now + rest.clamp(MIN_REST, MAX_REST);
+        if began >= self.next_full_round {
+            self.next_full_round = now + FULL_ROUND_PAUSE + (now.since(began) * REST_FACTOR).min(MAX_REST);
+        }
         self.began = None;
         self.range = 0;
         self.hot_bytes.clear();
@@ -126,6 +134,8 @@ impl Pass {
         compressor.hot_bytes = hot_bytes;
         compressor.deferred_bytes = 0;
         compressor.retries = goal == Goal::Idle && generation != visited.generation;
+        let is_full_round = compressor.retries || self.began >= Some(self.next_full_round);
+        compressor.skips_settled = goal == Goal::AllButHot || goal == Goal::Idle && !is_full_round;
         if !compressor.retries {
             result.generation = visited.generation;
         }
