@@ -6,7 +6,6 @@ use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{HOW_TO_UNDO, Spread, max_packed_drones};
-use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
 use crate::ownership::needs_regroup;
 
@@ -66,14 +65,14 @@ impl ShardCounts {
 
 fn describe(dictionary: &Dictionary, total: usize) -> String {
     let key = Spread::KEY;
-    let packed = if total == 1 { "1, packed".into() } else { format!("{total}, being packed") };
+    let packed =
+        if total == 1 { "1 (packed): each copy has all keys".into() } else { format!("{total}, being packed") };
     match (dictionary.spread(), dictionary.spread_reason()) {
-        (Spread::Never, _) => format!("{packed} because {key} is never"),
-        (Spread::Auto, None) => format!(
-            "{packed}; spreads with {} drones{} or a busy worker, unless commands use several keys, and before memory.max",
-            max_packed_drones(dictionary) + 1,
-            if Compatibility::of(dictionary) >= Compatibility::V0_6 { ", cluster clients" } else { "" }
-        ),
+        (Spread::Never, _) => format!("{packed}, because {key} is never"),
+        (Spread::Auto, None) => {
+            let nodes = max_packed_drones(dictionary) + 1;
+            format!("{packed}. The mesh may spread when it has {nodes} nodes, or runs short of memory or CPU")
+        }
         (Spread::Auto, Some(reason)) => format!("{total}, spread because {reason}; {HOW_TO_UNDO}"),
         (Spread::Always, _) => format!("{total}, spread because {key} is always"),
     }
@@ -87,7 +86,8 @@ mod tests {
     #[test]
     fn the_summary_says_what_would_spread_the_mesh_and_then_what_did() {
         let mut mesh = TestMesh::with_shards(Spread::Auto, 3, 2, 1);
-        assert!(ShardsStatus::of(&mesh.dictionary).summary.starts_with("1, packed; spreads with 4 drones"));
+        let summary = ShardsStatus::of(&mesh.dictionary).summary;
+        assert!(summary.starts_with("1 (packed)") && summary.contains("when it has 4 nodes"), "{summary}");
         mesh.join(4);
         mesh.settle();
         let status = ShardsStatus::of(&mesh.dictionary);
