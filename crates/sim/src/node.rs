@@ -4,6 +4,7 @@
 //! an `Output` that leaves the process. Inputs are delivered in order and take no simulated time. A state machine can be stalled,
 //! and its inputs then queue up as they do for an actor on a busy thread.
 
+pub(crate) mod compression;
 mod control;
 mod inspection;
 mod interface;
@@ -25,7 +26,6 @@ use keyval_engine::commands::cross_range::Confinement;
 use keyval_faults::sites;
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::router::raw::RawInput;
-use keyval_machines::store::compression::testing::compress_at_random;
 use keyval_machines::store::{Progress, Store};
 use keyval_machines::{Machine, router, store};
 use keyval_messages::archive::ArchivedCopy;
@@ -39,9 +39,8 @@ use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_messages::peer::Lane;
 use keyval_messages::request::RelayMessage;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
-use rand::Rng;
-use rand_chacha::ChaCha8Rng;
 
+use compression::RandomCompression;
 pub(crate) use control::Proposal;
 pub use interface::{MachineId, Setup};
 pub(crate) use interface::{NodeInput, Output};
@@ -150,7 +149,7 @@ pub struct Node {
     /// One store for each worker. A range belongs to the store at its id modulo their number.
     stores: Vec<Store>,
     /// Decides when the stores compress which values, if they do.
-    pub(crate) compression: Option<ChaCha8Rng>,
+    pub(crate) compression: Option<RandomCompression>,
     /// Each worker's router of client commands, wrapped in its coordinator of cross-range transactions.
     routers: Vec<Coordinator>,
     /// Each worker's sessions and bundles.
@@ -591,10 +590,8 @@ impl Node {
                     self.adopted = Some(adoption.clone());
                 }
                 let mut effects = std::mem::take(&mut self.buffers.store);
-                if let Some(random) = &mut self.compression
-                    && random.gen_ratio(1, 8)
-                {
-                    compress_at_random(&mut self.stores[worker], now.instant, random.r#gen());
+                if let Some(compression) = &mut self.compression {
+                    compression.before_step(&mut self.stores[worker], now.instant);
                 }
                 self.step_store(worker, input, now, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));

@@ -10,6 +10,7 @@ use keyval_messages::chain::Change;
 use keyval_messages::node::HealthProblem;
 use keyval_types::{Instant, RangeId};
 
+use super::compression::RandomCompression;
 use super::{Delivery, MachineId, Node, NodeInput};
 use crate::network::MAX_FRAMES;
 
@@ -77,8 +78,12 @@ impl Node {
     pub fn queues(&self, max_workers: usize) -> Vec<(&'static str, usize, usize)> {
         let stalled = self.stalled.values().map(VecDeque::len).max().unwrap_or(0);
         let held = self.stores.iter().map(Store::waiting).sum();
-        let largest = |bytes: fn(&Keyspace) -> usize| self.keyspaces().map(|(_, it)| bytes(it)).max().unwrap_or(0);
-        let without_elements = |it: &Keyspace| it.bytes() - it.element_bytes();
+        let saving = self.compression.as_ref().map_or(0, RandomCompression::largest_saving);
+        let largest = |bytes: &dyn Fn(&Keyspace) -> usize| self.keyspaces().map(|(_, it)| bytes(it)).max().unwrap_or(0);
+        // A head accepts writes by its own size, and may have compressed more than this replica. It has
+        // needed at least the plain length of the data, less what it saved.
+        let at_head = |it: &Keyspace| if saving == 0 { it.bytes() } else { it.data_bytes().saturating_sub(saving) };
+        let without_elements = |it: &Keyspace| at_head(it).saturating_sub(it.element_bytes());
         // Any range may use the memory of all workers of its head.
         let limit = self.setup.limits.memory.saturating_mul(max_workers);
         let has_rules = self.known().is_some_and(|known| !known.dictionary.memory_rules().is_empty());
@@ -110,10 +115,10 @@ impl Node {
             ("bytes in its stores", self.stores.iter().map(Store::memory).sum(), max_store),
             // The limit is checked per range, because a replica holds only what its head accepted. A node's total may exceed the
             // limit when it takes over the ranges of others.
-            ("bytes of keys and values of a range", largest(without_elements), full),
+            ("bytes of keys and values of a range", largest(&without_elements), full),
             // Allow twice the limit: one COPY can double a range's elements, and a node at its limit still accepts HEXPIRE, which
             // grows an index.
-            ("bytes of a range with its elements", largest(Keyspace::bytes), full.saturating_mul(2)),
+            ("bytes of a range with its elements", largest(&at_head), full.saturating_mul(2)),
         ]
     }
 

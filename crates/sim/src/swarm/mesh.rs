@@ -38,7 +38,7 @@ pub(super) fn draw(seed: u64, plan: &Plan, options: &Options, random: &mut ChaCh
     let mut world = World::new(seed, settings(seed, plan, copies, random));
     world.database = plan.database;
     world.spread = plan.spread;
-    world.compresses = plan.compresses;
+    world.compression = plan.compresses.then(Default::default);
     world.trace.raise_level(options.keep);
     world.sites = options.sites;
     let witness = nodes >= 3 && random.gen_ratio(1, 5);

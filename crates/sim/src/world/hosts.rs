@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::{Rng, SeedableRng};
-use rand_chacha::ChaCha8Rng;
+use rand::Rng;
 
 use super::{Event, World};
 use crate::archive::Archive;
@@ -13,6 +12,7 @@ use crate::checker::Fact;
 use crate::clock::{Clock, Time};
 use crate::disk::{Disk, Health, Identity};
 use crate::network::{Context, Host};
+use crate::node::compression::RandomCompression;
 use crate::node::{CommanderDuties, Node, NodeInput, Output, Setup};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election;
@@ -223,7 +223,7 @@ impl World {
         let place = &mut self.places[host.0];
         let archived: Vec<RangeId> = place.archive.copies().map(|(range, ..)| range).collect();
         let duties = CommanderDuties { regroups: self.spread.is_some(), expects_loads: self.reports_loads };
-        let compression = self.compresses.then(|| ChaCha8Rng::seed_from_u64(setup.seed));
+        let compression = self.compression.clone().map(|saving| RandomCompression::new(setup.seed, saving));
         let mut process = Node::start_at(place.feature_level, duties, setup, known, &archived, now, &mut out);
         process.describe_archive(&place.archive.copies().map(|(range, copy, _)| (range, copy)).collect());
         process.compression = compression;

@@ -48,6 +48,7 @@ use super::client::{Client, KeyRotation};
 use super::clock::Time;
 use super::network::{self, Host, Network};
 use super::node::Output;
+use super::node::compression::LargestSaving;
 use super::queue::Queue;
 use super::trace::Trace;
 use events::{Event, SAMPLE_INTERVAL};
@@ -104,8 +105,8 @@ pub struct World {
     pub sites: bool,
     /// How many requests each client sends without a pause after [`World::wake_clients`].
     pub(crate) burst_requests: u32,
-    /// Whether the nodes compress their values at random.
-    pub(crate) compresses: bool,
+    /// Present if the nodes compress their values at random.
+    pub(crate) compression: Option<LargestSaving>,
     /// The current round of cross-range transactions: a batch of them that works on its own fresh keys.
     round: rounds::Round,
     /// The workloads that check exactly-once and the order within pipelines.
@@ -178,7 +179,7 @@ impl World {
             job_queue: JobQueue::default(),
             sites: false,
             burst_requests: 0,
-            compresses: false,
+            compression: None,
             round: rounds::Round::default(),
             pipelines: pipelines::Pipelines::default(),
             groups: groups::Groups::default(),

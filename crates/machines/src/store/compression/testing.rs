@@ -31,10 +31,11 @@ pub(super) fn compress_written_ranges(store: &mut Store) {
 }
 
 /// Compresses or expands a part of one range, sometimes with a new dictionary. `random` decides it all.
-pub fn compress_at_random(store: &mut Store, now: Instant, random: u64) {
+/// Returns that range.
+pub fn compress_at_random(store: &mut Store, now: Instant, random: u64) -> Option<RangeId> {
     let [range, goal, budget, renewal, retries, ..] = random.to_le_bytes().map(usize::from);
     let ranges: Vec<RangeId> = store.ranges().filter(|range| store.keys(*range) > 0).collect();
-    let Some(range) = range.checked_rem(ranges.len()).map(|index| ranges[index]) else { return };
+    let range = ranges[range.checked_rem(ranges.len())?];
     // Under a limit the data may only shrink.
     let may_grow = store.shared.memory.policies().limits().is_empty();
     let mut compressor = Compressor::default();
@@ -48,8 +49,9 @@ pub fn compress_at_random(store: &mut Store, now: Instant, random: u64) {
     compressor.budget = 64 * budget;
     compressor.retries = retries % 8 == 0;
     rewrite(range, &mut store.replicas, &mut store.shared, |keyspace, shared| {
-        compressor.step(encoder(range, keyspace, renewal < 4, shared), keyspace, &mut Cursor::default())
-    });
+        compressor.step(encoder(range, keyspace, renewal < 4, shared), keyspace, &mut Cursor::default());
+        range
+    })
 }
 
 /// The encoder of a range's database. A new one takes some values as its dictionary, without a training.
