@@ -16,6 +16,10 @@ use keyval_resp::{self as resp, Protocol};
 /// An aggregate is not encoded in place beyond this size of the output buffer, which bounds the memory that a slow client can occupy.
 const MAX_BUFFER_BYTES: usize = 512 << 10;
 
+/// A compressed value up to this size is decompressed for each reply. Keeping a copy for the next one
+/// would add a third to that work.
+const MAX_TRANSIENT_BYTES: usize = 2 << 10;
+
 /// Receives exactly one reply, which may be an aggregate of further replies.
 #[derive(Debug)]
 pub struct ReplyWriter<'a> {
@@ -202,9 +206,21 @@ impl<'a> ReplyWriter<'a> {
     #[inline(always)]
     pub fn value(&mut self, entry: Option<Entry<'_>>) {
         match entry {
-            Some(entry) if entry.is_compressed() && ReadLimit::cuts_off() => self.null(),
+            Some(entry) if entry.is_compressed() => self.compressed_value(entry),
             Some(entry) => self.bulk_or(entry.data(), || entry.to_data()),
             None => self.null(),
+        }
+    }
+
+    #[inline(never)]
+    fn compressed_value(&mut self, entry: Entry<'_>) {
+        // A reply that is built shares equal values by their addresses, so it needs the lasting copy.
+        if self.output.is_some() && entry.data_len() <= MAX_TRANSIENT_BYTES {
+            entry.with_plain(|plain| self.bulk(plain.data()));
+        } else if ReadLimit::cuts_off() {
+            self.null();
+        } else {
+            self.bulk_or(entry.data(), || entry.to_data());
         }
     }
 

@@ -56,7 +56,7 @@ impl<'a> Entry<'a> {
 
     /// Lends the entry in its plain form, and keeps no copy. For readers of many entries.
     #[inline]
-    pub(super) fn with_plain<T>(&self, read: impl FnOnce(Entry<'_>) -> T) -> T {
+    pub(crate) fn with_plain<T>(&self, read: impl FnOnce(Entry<'_>) -> T) -> T {
         let data = self.compressed.map(|values| values.decompress(self.raw_value.slice()));
         read(Entry { raw_value: data.as_deref().map_or(self.raw_value, DataRef::Among), compressed: None, ..*self })
     }
