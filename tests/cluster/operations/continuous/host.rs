@@ -82,5 +82,7 @@ impl Host {
 
 fn set_lead(path: PathBuf, seconds: u64) {
     let file = File::options().create(true).truncate(false).write(true).open(path).expect("a file");
-    file.set_len(if CAN_RUN_FAST { seconds } else { 0 }).expect("it is resized");
+    // Another binary may be a release build, whose clock cannot be set.
+    let can_run_fast = CAN_RUN_FAST && std::env::var_os("KEYVAL_BINARY").is_none();
+    file.set_len(if can_run_fast { seconds } else { 0 }).expect("it is resized");
 }
