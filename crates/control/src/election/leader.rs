@@ -302,12 +302,17 @@ impl Election {
 
     fn end_hand_over(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(leader_state) = &mut self.leader_state else { return };
-        if let Some((to, _)) = leader_state.transfer.filter(|(_, until)| now >= *until) {
-            leader_state.transfer = None;
-            self.node.raft.abort_leader_transfer();
-            let text = format!("{} did not take over in time; this node remains the commander", self.name(to));
-            self.note(EventKind::Noticed, Some(to), text, effects);
+        let Some((to, _)) = leader_state.transfer.take_if(|(_, until)| now >= *until) else { return };
+        let raft = &mut self.node.raft;
+        raft.abort_leader_transfer();
+        // Over a slow link, the acknowledgement of the last entry may never arrive before the next
+        // one is appended. The successor gets this message after all entries, so it can win.
+        let last = raft.raft_log.last_index();
+        if raft.prs().get(to.0).is_some_and(|progress| progress.matched < last && progress.next_idx > last) {
+            raft.send_timeout_now(to.0);
         }
+        let text = format!("{} did not take over in time; this node remains the commander for now", self.name(to));
+        self.note(EventKind::Noticed, Some(to), text, effects);
     }
 
     /// Collects what the membership planner needs to know about one node.
