@@ -306,7 +306,7 @@ impl Election {
         let raft = &mut self.node.raft;
         raft.abort_leader_transfer();
         // Over a slow link, the acknowledgement of the last entry may never arrive before the next
-        // one is appended. The successor gets this message after all entries, so it can win.
+        // one is appended. The successor gets `TimeoutNow` after all entries, so it can win the vote.
         let last = raft.raft_log.last_index();
         if raft.prs().get(to.0).is_some_and(|progress| progress.matched < last && progress.next_idx > last) {
             raft.send_timeout_now(to.0);

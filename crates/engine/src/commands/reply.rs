@@ -214,7 +214,8 @@ impl<'a> ReplyWriter<'a> {
 
     #[inline(never)]
     fn compressed_value(&mut self, entry: Entry<'_>) {
-        // A reply that is built shares equal values by their addresses, so it needs the lasting copy.
+        // `ReplyBuilder` recognises a repeated value by its address, and temporary buffers reuse
+        // addresses. So only a reply that is encoded in place may use one.
         if self.output.is_some() && entry.data_len() <= MAX_TRANSIENT_BYTES {
             entry.with_plain(|plain| self.bulk(plain.data()));
         } else if ReadLimit::cuts_off() {

@@ -80,8 +80,8 @@ impl Node {
         let held = self.stores.iter().map(Store::waiting).sum();
         let saving = self.compression.as_ref().map_or(0, RandomCompression::largest_saving);
         let largest = |bytes: &dyn Fn(&Keyspace) -> usize| self.keyspaces().map(|(_, it)| bytes(it)).max().unwrap_or(0);
-        // A head accepts writes by its own size, and may have compressed more than this replica. It has
-        // needed at least the plain length of the data, less what it saved.
+        // A head checks the limit against its own size, and may have compressed more than this replica.
+        // The plain length of the data, less the largest saving, is a lower bound on the head's size.
         let at_head = |it: &Keyspace| if saving == 0 { it.bytes() } else { it.data_bytes().saturating_sub(saving) };
         let without_elements = |it: &Keyspace| at_head(it).saturating_sub(it.element_bytes());
         // Any range may use the memory of all workers of its head.
