@@ -52,16 +52,24 @@ pub(super) fn own_cpu() -> Duration {
 pub(super) fn cpu_of(pid: u32) -> Result<Duration, String> {
     let running = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     let running: Duration = running.split_whitespace().filter_map(|child| cpu_of(child.parse().ok()?).ok()).sum();
-    Ok(cpu_of_threads(pid)? + running + cpu_of_exited_children(pid)?)
+    // The first figure is exact but lacks the threads that have exited. The second is rounded down.
+    let own = cpu_of_threads(pid)?.max(cpu_in_stat(pid, OWN_TIMES)?);
+    Ok(own + running + cpu_in_stat(pid, TIMES_OF_EXITED_CHILDREN)?)
 }
 
-fn cpu_of_exited_children(pid: u32) -> Result<Duration, String> {
+/// The position of `utime` in /proc/PID/stat, counted from the field after the name.
+const OWN_TIMES: usize = 11;
+/// The position of `cutime`.
+const TIMES_OF_EXITED_CHILDREN: usize = 13;
+
+/// The sum of a user time in /proc/PID/stat and the system time that follows it.
+fn cpu_in_stat(pid: u32, position: usize) -> Result<Duration, String> {
     /// The unit of times in /proc.
     const TICK: Duration = Duration::from_millis(10);
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
-    // cutime and cstime are the 14th and 15th fields after the name, which may contain spaces.
-    let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace().skip(13).take(2);
+    // The name may contain spaces.
+    let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace().skip(position).take(2);
     let ticks: Result<u32, _> = fields.map(str::parse::<u32>).sum();
     ticks.map(|ticks| TICK * ticks).map_err(|error| format!("{path}: {error}"))
 }
@@ -72,7 +80,7 @@ fn cpu_of_threads(pid: u32) -> Result<Duration, String> {
     let failed = |error| format!("{tasks}: {error}");
     let mut sum = Duration::ZERO;
     for task in fs::read_dir(&tasks).map_err(failed)? {
-        // The time of a thread that has just exited is lost. The servers' threads are long-lived.
+        // The thread may have just exited.
         let Ok(text) = fs::read_to_string(task.map_err(failed)?.path().join("schedstat")) else { continue };
         let spent = text.split(' ').next().and_then(|word| word.parse().ok());
         sum += Duration::from_nanos(spent.ok_or_else(|| format!("{tasks}: cannot parse schedstat {text:?}"))?);
@@ -136,6 +144,17 @@ mod tests {
         assert!(memory_of(me).unwrap() > 1 << 20);
         assert!(cpu_of(u32::MAX).is_err());
         assert!(Machine::look().unwrap().cores > 0);
+    }
+
+    #[test]
+    fn the_cpu_time_of_a_thread_counts_after_it_has_exited() {
+        const WORK: Duration = Duration::from_millis(200);
+        const ROUNDING: Duration = Duration::from_millis(20);
+        let end = own_cpu() + WORK;
+        let work = move || while own_cpu() < end {};
+        std::thread::spawn(work).join().unwrap();
+        let spent = own_cpu();
+        assert!(cpu_of(std::process::id()).unwrap() + ROUNDING >= spent);
     }
 
     #[test]
