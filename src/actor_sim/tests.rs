@@ -328,7 +328,8 @@ fn a_get_does_not_allocate() {
         // The first commands allocate the buffers.
         assert!(more < 30, "{more} allocations for {times} thousand GETs");
     }
-    let routed = allocations("*1\r\n$6\r\nDBSIZE\r\n", ":1\r\n", (1, 1)).saturating_sub(baseline);
+    let keys = "*2\r\n$4\r\nKEYS\r\n$1\r\n*\r\n";
+    let routed = allocations(keys, "*1\r\n$1\r\nk\r\n", (1, 1)).saturating_sub(baseline);
     assert!(routed >= 1_000, "the allocations of a routed command are not counted: {routed}");
 }
 

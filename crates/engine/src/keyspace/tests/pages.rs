@@ -249,8 +249,22 @@ fn a_long_value_is_shared_and_a_short_one_copied() {
     assert_ne!(held("short").as_ptr(), short.as_ptr());
     let still = |key: &str, data: &Bytes| keyspace.peek(key.as_bytes()).is_some_and(|entry| entry.still_holds(data));
     assert!(still("long", &long) && still("short", &held("short")) && !still("short", &long));
-    assert!(!still("long", &Bytes::from(vec![b'x'; 5_000])), "the same bytes, written again");
     assert!(keyspace.bytes() > 6_000 && keyspace.bytes() < 6_800, "{}", keyspace.bytes());
+}
+
+/// Compression moves a value without changing it.
+#[test]
+fn only_a_value_that_is_too_long_to_compress_is_recognised_by_its_address() {
+    let longest = crate::keyspace::compression::MAX_VALUE_BYTES;
+    for (length, is_compared_by_content) in [(5_000, true), (longest, true), (longest + 1, false)] {
+        let mut keyspace = Keyspace::new();
+        let value = Value { data: Bytes::from(vec![b'x'; length]), expires_ms: None };
+        keyspace.apply(&Change::Put(Bytes::from("key"), value));
+        let entry = keyspace.peek(b"key").expect("it was put");
+        assert!(entry.still_holds(&entry.to_data()), "{length}");
+        assert!(!entry.still_holds(&Bytes::from(vec![b'y'; length])), "{length}");
+        assert_eq!(entry.still_holds(&Bytes::from(vec![b'x'; length])), is_compared_by_content, "{length}");
+    }
 }
 
 #[test]
