@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-pub use self::roles::has_single_head;
-use self::roles::{OFFSET, Roles};
+use self::roles::{OFFSET, Roles, future_primaries};
+pub use self::roles::{has_single_head, heads_a_slot};
 use super::action::{CommandOutcome, ran};
 use super::errors;
 use super::help::help;
@@ -259,7 +259,17 @@ fn slots(view: &View, readonly: bool) -> Result<Reply, Reply> {
             let members = std::iter::once(roles.primary).chain(roles.available_replicas());
             vec![((0, SLOTS - 1), members.collect())]
         }
-        None => runs(published, readonly && published.dictionary.settings.read_any.is_some()),
+        None => {
+            let mut runs = runs(published, readonly && published.dictionary.settings.read_any.is_some());
+            for drone in future_primaries(&published.dictionary) {
+                for (_, members) in &mut runs {
+                    if members.iter().all(|member| member.node.id != drone.node.id) {
+                        members.push(drone);
+                    }
+                }
+            }
+            runs
+        }
     };
     let descriptions = descriptions.into_iter().map(|((first, last), members)| {
         let slots = [Reply::Integer(first.into()), Reply::Integer(last.into())];

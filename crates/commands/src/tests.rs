@@ -437,6 +437,35 @@ fn slot_maps_list_only_nodes_with_an_address() {
 }
 
 #[test]
+fn a_drone_that_heads_no_slot_is_listed_as_a_replica_of_every_primary() {
+    let published = published(|_, dictionary| {
+        let nodes = [(2, "head"), (3, "idle"), (4, "suspect"), (5, "draining")];
+        for (number, host) in nodes {
+            let standing = if host == "suspect" { MemberState::Suspect } else { MemberState::Up };
+            let mut member = keyval_messages::ownership::Member::new(number as u16, candidate(number, host), standing);
+            member.drains = host == "draining";
+            dictionary.roster.insert(NodeId(number), member);
+        }
+        let holders = vec![Replica { node: NodeId(2), incarnation: Incarnation(1), state: ReplicaState::Serving }];
+        dictionary.chains[0] = Arc::new(Chain { holders, ..(*dictionary.chains[0]).clone() });
+    });
+    let view = View { published, ..view() };
+    let Reply::Array(runs) = run_line(&mut ConnectionState::new(1, false), &view, "CLUSTER SLOTS") else {
+        panic!("runs")
+    };
+    let hosts = |run: &Reply| {
+        let Reply::Array(run) = run else { panic!("{run:?}") };
+        let host = |node: &Reply| match node {
+            Reply::Array(fields) => fields[0].clone(),
+            other => panic!("{other:?}"),
+        };
+        run[2..].iter().map(host).collect::<Vec<_>>()
+    };
+    let expected = [["head", "idle"], ["::1", "idle"]].map(|hosts| hosts.map(Reply::text).to_vec());
+    assert_eq!(runs.iter().map(hosts).collect::<Vec<_>>(), expected);
+}
+
+#[test]
 fn the_cluster_is_ok_while_every_slot_is_served_or_failing_over() {
     // Node 2 is suspect. These nodes hold the first range, and node 1 alone holds all others.
     let is_ok = |holders: &[u64], has_commander: bool, commander_lease_expired: bool| {

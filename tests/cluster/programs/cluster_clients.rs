@@ -1,6 +1,5 @@
 //! The `RedisCluster` of redis-py and of phpredis on a packed mesh, whose head fails or moves.
 
-use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use super::process::{Process, Program};
@@ -10,7 +9,6 @@ use crate::pinned::{ask, connect, plan, start};
 use crate::shards::until_packed;
 
 const PROGRAM: &str = "python/cluster_client.py";
-const SEGMENTATION_FAULT: i32 = 11;
 
 fn packed_mesh() -> Mesh {
     let plan = plan(3, 2).with_spread("auto").with_fixed_heads();
@@ -100,30 +98,21 @@ fn phpredis_makes_the_mesh_spread_and_then_outlives_the_head_that_it_knew() {
     let head = mesh.holders(0, "key")[0];
     let other = mesh.others(head)[0];
     let seeds: Vec<&str> = mesh.nodes.iter().map(|node| node.cluster.as_str()).collect();
-    let start_worker = || program.start(&[], &[("SEEDS", &seeds.join(","))], mesh.folder());
-    let has_written_every_key = |client: &Process, first_line: usize| {
-        client.output()[first_line..].iter().rev().take_while(|line| *line == "written").count() >= 40
+    let client = program.start(&[], &[("SEEDS", &seeds.join(","))], mesh.folder());
+    let until_every_key_is_written = || {
+        let before = client.output().len();
+        until("each key is written twice without an error", PATIENCE, || {
+            client.output()[before..].iter().rev().take_while(|line| *line == "written").count() >= 40
+        });
     };
-    let mut client = start_worker();
     until_every(Duration::from_secs(1), "the mesh spreads", PATIENCE, || {
         let status = mesh.ctl(other, &["status"]).unwrap_or_default();
         status["shards"]["summary"].as_str().is_some_and(|summary| summary.contains("through the cluster port"))
     });
     mesh.until_settled(other, PATIENCE);
-    let assert_no_error = |client: &Process| assert_eq!(client.output().iter().find(|line| *line != "written"), None);
-    let mut first_line = client.output().len();
-    until("each key is written twice after the spread", PATIENCE, || {
-        // phpredis 5.3 crashes if a primary without listed replicas redirects it to a new one.
-        if client.exit_status().is_some_and(|status| status.signal() == Some(SEGMENTATION_FAULT)) {
-            assert_no_error(&client);
-            client = start_worker();
-            first_line = 0;
-        }
-        has_written_every_key(&client, first_line)
-    });
-    assert_no_error(&client);
+    until_every_key_is_written();
+    assert_eq!(client.output().iter().find(|line| *line != "written"), None, "spreading causes no error");
 
     mesh.kill(head);
-    let first_line = client.output().len();
-    until("each key is written twice after the failover", PATIENCE, || has_written_every_key(&client, first_line));
+    until_every_key_is_written();
 }

@@ -4,7 +4,9 @@
 //! replicas. So:
 //!
 //! - While several nodes head slots, every node is a primary, because a drone heads some ranges and
-//!   follows in others. A client that loses one of them asks another.
+//!   follows in others. A client that loses one of them asks another. Only `CLUSTER SLOTS` lists
+//!   a drone that heads no slot yet as a replica of every primary: phpredis fails if a primary
+//!   without replicas redirects it to a node that it has not heard of.
 //! - While one node heads all slots, as in a packed mesh, every other node is its replica. That
 //!   includes a drone without a copy, because the head may move there. A replica forwards what it
 //!   cannot answer itself, so it is never behind.
@@ -28,6 +30,18 @@ pub fn has_single_head(dictionary: &Dictionary) -> bool {
     let mut heads = dictionary.sharded().map(|(_, chain)| chain.head().map(|head| head.node));
     let first = heads.next();
     heads.all(|head| Some(head) == first)
+}
+
+/// Whether the node heads at least one slot.
+pub fn heads_a_slot(dictionary: &Dictionary, node: NodeId) -> bool {
+    dictionary.sharded().any(|(_, chain)| chain.head().is_some_and(|head| head.node == node))
+}
+
+/// The drones that are up and head no slot, but may soon.
+pub(super) fn future_primaries(dictionary: &Dictionary) -> Vec<&Member> {
+    let is_available = |member: &&Member| member.node.role == Role::Drone && member.serves() && !member.drains;
+    let drones = dictionary.roster.values().filter(is_available);
+    drones.filter(|member| !heads_a_slot(dictionary, member.node.id)).collect()
 }
 
 /// The node that heads all slots, and its replicas.

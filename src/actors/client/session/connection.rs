@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keyval_commands::cluster::has_single_head;
+use keyval_commands::cluster::{has_single_head, heads_a_slot};
 use keyval_commands::view::{ConnectionState, PortKind, View, headed_ranges};
 use keyval_commands::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_control::dictionary::Dictionary;
@@ -27,6 +27,8 @@ struct Heads {
     own: Vec<RangeId>,
     /// Whether all slots have the same head.
     is_single: bool,
+    /// Whether this node passes reads after `READONLY` on, because clients take it for a replica.
+    passes_reads_on: bool,
 }
 
 /// The state of a connection that commands depend on.
@@ -135,7 +137,7 @@ impl Connection {
         }
         self.refresh(node);
         self.update_heads(node);
-        self.heads.is_single
+        self.heads.passes_reads_on
     }
 
     /// Whether a replica other than the head may serve this client's reads. A cluster client must opt in with `READONLY`, because it
@@ -208,7 +210,9 @@ impl Connection {
         let version = published.dictionary.version;
         if self.heads.version != version {
             let own = headed_ranges(published, node.me.id);
-            self.heads = Heads { version, own, is_single: has_single_head(&published.dictionary) };
+            let is_single = has_single_head(&published.dictionary);
+            let passes_reads_on = is_single || !heads_a_slot(&published.dictionary, node.me.id);
+            self.heads = Heads { version, own, is_single, passes_reads_on };
         }
     }
 
