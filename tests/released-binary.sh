@@ -24,10 +24,12 @@ if [ ! -x "$binary" ]; then
     source="$root/target/released/source"
     rm -rf "$source"
     mkdir -p "$source"
-    git -C "$root" archive "$commit" | tar -x -C "$source"
+    # The releases share their compiled dependencies. With -m, Cargo sees that the sources are new.
+    build="$root/target/released/build"
+    git -C "$root" archive "$commit" | tar -x -m -C "$source"
     CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-        cargo build --locked --bin keyval --manifest-path "$source/Cargo.toml" --target-dir "$source/target" >&2
-    mv "$source/target/debug/keyval" "$binary"
+        cargo build --locked --bin keyval --manifest-path "$source/Cargo.toml" --target-dir "$build" >&2
+    mv "$build/debug/keyval" "$binary"
     rm -rf "$source"
 fi
 echo "$binary"
