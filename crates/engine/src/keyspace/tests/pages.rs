@@ -255,7 +255,7 @@ fn a_long_value_is_shared_and_a_short_one_copied() {
 /// Compression moves a value without changing it.
 #[test]
 fn only_a_value_that_is_too_long_to_compress_is_recognised_by_its_address() {
-    let longest = crate::keyspace::compression::MAX_VALUE_BYTES;
+    let longest = compression::MAX_VALUE_BYTES;
     for (length, is_compared_by_content) in [(5_000, true), (longest, true), (longest + 1, false)] {
         let mut keyspace = Keyspace::new();
         let value = Value { data: Bytes::from(vec![b'x'; length]), expires_ms: None };
