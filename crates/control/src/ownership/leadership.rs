@@ -3,7 +3,7 @@
 //! Only the commander sends the Raft log. A node that reaches every node but the commander would
 //! keep routing by an old dictionary, and a commander with bad links would repair nothing in time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::Role;
@@ -26,6 +26,9 @@ pub(super) struct Leadership {
     /// The nodes that this one has not reached since nobody did, and until when they may be
     /// reconnecting. The links to them speak against no voter.
     absent: BTreeMap<NodeId, Instant>,
+    /// The voters that were asked to take over, and did not. The others get their turn first,
+    /// because the best-connected voter may be one that the commander cannot reach.
+    asked: BTreeSet<NodeId>,
 }
 
 impl Leadership {
@@ -45,6 +48,7 @@ impl Leadership {
         self.note_absent_nodes(now, me, dictionary, liveness);
         let Some(better) = self.better_voter(me, published, liveness) else {
             self.outdone_since = None;
+            self.asked.clear();
             return None;
         };
         let patience = dictionary.settings.timing.failure_timeout * PATIENCE_TIMEOUTS;
@@ -52,6 +56,10 @@ impl Leadership {
             return None;
         }
         self.outdone_since = Some(now);
+        if self.asked.contains(&better) {
+            self.asked.clear();
+        }
+        self.asked.insert(better);
         Some(better)
     }
 
@@ -81,7 +89,7 @@ impl Leadership {
                 liveness.is_confirmed_alive(node.id, node.incarnation) && !self.absent.contains_key(&node.id);
             node.role == Role::Drone && stays && is_present
         });
-        let best = candidates.map(|member| member.node.id).min_by_key(|node| drawbacks(*node))?;
-        (drawbacks(best) < own).then_some(best)
+        let better = candidates.map(|member| member.node.id).filter(|node| drawbacks(*node) < own);
+        better.min_by_key(|node| (self.asked.contains(node), liveness.links().is_unusable(me, *node), drawbacks(*node)))
     }
 }
