@@ -4,6 +4,8 @@
 //! after it. A joiner whose stamp is not found is rewound, or gets a full copy. In the other direction, a predecessor *probes* with an empty `Forward`
 //! whether its own last stamp is also the successor's. So it does not matter which of the two adopts the epoch first, or notices a broken link.
 
+use std::time::Duration;
+
 use crate::chain::context::Context;
 use crate::chain::replication::transfer::{CatchUpGate, DivergenceRequest, TransferReceiver, TransferSender};
 use crate::chain::replication::{Dataset, Replication};
@@ -14,6 +16,37 @@ use keyval_messages::chain::ChainMessage;
 use keyval_messages::ownership::Replica;
 use keyval_messages::writes::{WriteRef, Writes};
 use keyval_types::{Incarnation, Instant, NodeId, Sequence, Stamp, Timing};
+
+/// How long each whole MiB of resent writes is first given to arrive.
+const TRANSIT_PER_MIB: Duration = Duration::from_millis(64);
+
+/// A resend of the writes that the successor has missed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Repair {
+    /// The write after which the others were resent.
+    pub from: Stamp,
+    sent_at: Instant,
+    /// How long the writes may take beyond a heartbeat interval. The successor repeats its `Hello`
+    /// while large writes are on their way, and each resend would queue behind them. So this grows
+    /// with their size, and doubles whenever the same writes are resent.
+    transit: Duration,
+}
+
+impl Repair {
+    fn new(from: Stamp, bytes: usize, now: Instant, previous: Option<Self>) -> Self {
+        let by_size = TRANSIT_PER_MIB * (bytes >> 20) as u32;
+        let transit = match previous {
+            Some(previous) if previous.from == from => by_size.max(previous.transit * 2),
+            _ => by_size,
+        };
+        Self { from, sent_at: now, transit }
+    }
+
+    /// Whether a `Hello` that reports `applied` may have been sent before these writes arrived.
+    fn answers(&self, applied: Stamp, now: Instant, timing: &Timing) -> bool {
+        self.from == applied && now < self.sent_at + timing.heartbeat_interval() + self.transit
+    }
+}
 
 /// The state of replication from the previous replica in the chain, for one epoch.
 #[derive(Clone, Debug)]
@@ -45,8 +78,8 @@ pub(super) struct Successor {
     pub is_synced: bool,
     /// The write of which this replica has asked the successor, with an empty `Forward`, whether it is its last. None once answered.
     pub probed: Option<Stamp>,
-    /// The write after which missed writes were last resent, and when.
-    pub repaired: Option<(Stamp, Instant)>,
+    /// The last resend of missed writes.
+    pub repaired: Option<Repair>,
     /// Present once a joining successor has been asked where its log parts from this one.
     pub divergence_request: Option<DivergenceRequest>,
     /// The bytes of missed writes sent so far, while a joining replica catches up under the bandwidth limit. None otherwise.
@@ -191,8 +224,7 @@ impl Replication {
         let is_forced = !successor.serves && !self.gate.is_closed() && sites::fires(Site::StreamAnew);
         if self.backlog.knows(applied) && !is_forced && !self.prefers_full_copy(dataset, applied, ctx) {
             // Ignore a duplicate `Hello` that was sent before the resent writes arrived. If those were lost, another follows soon.
-            let is_duplicate =
-                |(from, then)| from == applied && ctx.instant() < then + ctx.shared.mesh.timing().heartbeat_interval();
+            let is_duplicate = |repair: Repair| repair.answers(applied, ctx.instant(), ctx.shared.mesh.timing());
             if !successor.is_synced || !successor.repaired.is_some_and(is_duplicate) {
                 self.repair(dataset, applied, ctx);
             }
@@ -235,7 +267,10 @@ impl Replication {
         let missed = gate_at.0 - from.sequence.0;
         let Some(successor) = &mut self.successor else { return };
         successor.sent = from;
-        successor.repaired = Some((from, ctx.instant()));
+        let missed_bytes = self.backlog.bytes_after(from.sequence);
+        // Nothing is on its way to a successor that is not in sync.
+        let previous = successor.repaired.filter(|_| successor.is_synced);
+        successor.repaired = Some(Repair::new(from, missed_bytes, ctx.instant(), previous));
         successor.throttled_bytes = (!successor.serves && !self.gate.is_closed()).then_some(0);
         successor.gate_at = gate_at;
         successor.values_until = gate_at;
@@ -248,7 +283,7 @@ impl Replication {
         }
         ctx.shared.transfers.writes_repaired += missed;
         // An empty Forward tells the successor at once that it is in sync, even if its writes must wait for the bandwidth budget.
-        if missed == 0 || self.backlog.bytes_after(from.sequence) > ctx.shared.limits.chunk_bytes {
+        if missed == 0 || missed_bytes > ctx.shared.limits.chunk_bytes {
             self.send_empty_forward(from, ctx);
         }
         self.forward(dataset, ctx);

@@ -334,7 +334,7 @@ impl Replication {
             if !self.backlog.knows(probed) {
                 return self.probe_successor(ctx);
             }
-            if successor.repaired.is_some_and(|(from, _)| from == probed) {
+            if successor.repaired.is_some_and(|repair| repair.from == probed) {
                 ctx.shared.transfers.writes_repaired += self.applied.sequence.0 - probed.sequence.0;
             }
             successor.is_synced = true;

@@ -1,6 +1,7 @@
 //! Tests of values larger than a chunk: how they reach a joining replica, even if they change during the transfer.
 
 use super::*;
+use keyval_messages::chain::ChainMessage;
 use keyval_wire::codec;
 
 const CHUNK: usize = 1000;
@@ -97,4 +98,22 @@ fn a_transfer_that_breaks_in_the_middle_of_a_value_restarts() {
     assert!(mesh.inspect(B).whole);
     mesh.assert_equal(&[A, B]);
     assert_eq!(mesh.nodes[&A].store.transfers().streamings, 2);
+}
+
+#[test]
+fn a_large_write_on_a_slow_link_is_not_resent_for_each_hello() {
+    const BYTES: usize = 4 << 20;
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.submit(A, &format!("SET large {}", "y".repeat(BYTES)));
+    let epoch = mesh.chain().epoch;
+    let applied = mesh.inspect(B).applied;
+    for _ in 0..100 {
+        guards::forge(&mut mesh, B, A, epoch, ChainMessage::Hello { applied, refused: 0 });
+        mesh.pass_to(mesh.now_of(A).instant + mesh.timing().heartbeat_interval());
+    }
+    let waiting = mesh.links.get(&(A, B, false)).into_iter().flatten();
+    let copies = waiting.filter(|(_, frame)| codec::encode(frame).len() > BYTES).count();
+    assert!((3..=7).contains(&copies), "the write was sent {copies} times");
+    mesh.deliver();
+    mesh.assert_equal(&[A, B]);
 }
