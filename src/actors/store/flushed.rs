@@ -49,6 +49,8 @@ fn memory_limit(node: &Node) -> u64 {
 impl Worker {
     /// Gives up the flushed keys that are too old, or whose memory other keys need. Called at each health check and dictionary.
     pub fn trim_flushed(&self) {
+        // A count from before a flush would include the flushed keys a second time.
+        self.count_if_due();
         let node = &self.node;
         let own = node.stats[self.number].flushed_bytes.load(Ordering::Relaxed);
         let used = node.sum(|stats| &stats.held) + node.sum(|stats| &stats.flushed_bytes) - own;

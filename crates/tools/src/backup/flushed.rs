@@ -153,6 +153,9 @@ impl Flushed {
             if flushed.download_piece(flush, *layer)? {
                 *layer += 1;
             } else {
+                if flush.kept().next().is_some() {
+                    flushed.kept_keys -= flush.keys;
+                }
                 lost.push(flush);
             }
             line.0.inc(1);

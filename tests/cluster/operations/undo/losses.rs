@@ -59,6 +59,22 @@ fn a_restore_on_a_full_node_displaces_no_flushed_key_that_it_has_not_saved() {
 }
 
 #[test]
+fn a_change_of_the_dictionary_right_after_a_flush_displaces_no_flushed_key() {
+    let mesh = start(small(1).with("KEYVAL__MEMORY__MAX", "16MiB"));
+    let at = &mesh.nodes[0].client;
+    let client = &mut connect(at);
+    for round in 0..3 {
+        for number in 0..240 {
+            run(client, &format!("SET user:{number} {}", "x".repeat(50_000)));
+        }
+        // `INFO` brings the count of memory up to date, and a new script changes the dictionary.
+        run(client, &format!("INFO memory\nFLUSHALL\nSCRIPT LOAD return({round})"));
+        assert_eq!(tool(at, &["ctl", "flushed"]).unwrap()["flushed"][0]["kept"], 240);
+        tool(at, &["ctl", "flushed", "--erase"]).unwrap();
+    }
+}
+
+#[test]
 fn an_earlier_flush_that_has_expired_is_reported() {
     let mesh = start(small(1).with("KEYVAL__RECOVERY__KEEP_FLUSHED", "200ms"));
     let at = &mesh.nodes[0].client;
