@@ -7,7 +7,7 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use super::dataset::repeated;
-use super::{cache_mesh, check_full, scaled, valkey};
+use super::{cache_mesh, check_full, scaled_for_cache, valkey};
 use crate::load::protocol::key_name;
 use crate::load::sequence::Zipf;
 use crate::resident::connect;
@@ -23,7 +23,7 @@ const PIPELINE: u32 = 100;
 const BATCHES: u32 = 15_000;
 
 pub(super) fn run(stage: &Stage, records: &[Bytes], folder: &Folder, results: &mut Results) -> Result<(), String> {
-    let limit = scaled(stage, LIMIT);
+    let limit = scaled_for_cache(stage, LIMIT);
     let ours = cache_mesh(stage, "auto", limit, folder, results)?;
     let theirs = valkey(&["--maxmemory", &limit.to_string(), "--maxmemory-policy", "allkeys-lru"], folder, results)?;
     results.cache_misses = Some(CacheMisses {
@@ -34,8 +34,8 @@ pub(super) fn run(stage: &Stage, records: &[Bytes], folder: &Folder, results: &m
 }
 
 fn miss_ratio(stage: &Stage, peer: &Peer, records: &[Bytes]) -> Result<f64, String> {
-    let batches = scaled(stage, BATCHES);
-    let zipf = Zipf::new(scaled(stage, KEYS));
+    let batches = scaled_for_cache(stage, BATCHES);
+    let zipf = Zipf::new(scaled_for_cache(stage, KEYS));
     let mut random = ChaCha8Rng::seed_from_u64(1);
     let mut client = connect(peer)?;
     let mut batch = |_| {

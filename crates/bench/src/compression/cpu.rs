@@ -5,7 +5,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 
 use super::{
-    PART, PLAIN, RANDOM, RECORDS, VALUE_BYTES, cache_mesh, check_full, random_values, say_sizes, scaled,
+    PART, PLAIN, RANDOM, RECORDS, VALUE_BYTES, cache_mesh, check_full, random_values, say_sizes, scaled_for_cache,
     wait_for_compression,
 };
 use crate::contest::{case, contest_by};
@@ -54,8 +54,8 @@ fn measure(
     folder: &Folder,
     results: &mut Results,
 ) -> Result<(), String> {
-    let keys = scaled(stage, KEYS);
-    let (mode, limit) = if verb == Verb::Get { ("always", 0) } else { ("auto", scaled(stage, CACHE_LIMIT)) };
+    let keys = scaled_for_cache(stage, KEYS);
+    let (mode, limit) = if verb == Verb::Get { ("always", 0) } else { ("auto", scaled_for_cache(stage, CACHE_LIMIT)) };
     let peers = [cache_mesh(stage, mode, limit, folder, results)?, cache_mesh(stage, "off", limit, folder, results)?];
     let writes = |first, count| Sequence::Each { verb: Verb::Set, first, count, step: 1 };
     for peer in &peers {

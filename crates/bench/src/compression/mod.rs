@@ -71,6 +71,11 @@ fn scaled(stage: &Stage, count: u32) -> u32 {
     if stage.quick { count / 40 } else { count }
 }
 
+/// Like [`scaled`], for a cache's limit and keys. A node accepts no `memory.max` below 4 MiB.
+fn scaled_for_cache(stage: &Stage, count: u32) -> u32 {
+    if stage.quick { count / 16 } else { count }
+}
+
 /// The sample of a case, and the number of its items. None if its source is not installed.
 fn dataset(
     stage: &Stage,
