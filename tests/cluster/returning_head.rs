@@ -67,13 +67,15 @@ fn filled(plan: Plan, keys: usize) -> (Mesh, usize, usize) {
     (mesh, head, tail)
 }
 
-/// Cuts a node off from all others, and waits until `tail` has the first key to itself.
-fn isolate(mesh: &Mesh, head: usize, tail: usize) {
+fn cut_off(mesh: &Mesh, head: usize) {
     let proxy = mesh.proxy.as_ref().expect("the mesh has a proxy");
     for other in mesh.others(head) {
         proxy.set(head, other, Weather { cut: true, ..Weather::default() });
         proxy.set(other, head, Weather { cut: true, ..Weather::default() });
     }
+}
+
+fn until_only_replica(mesh: &Mesh, tail: usize) {
     until("the head is replaced", PATIENCE, || mesh.holders(tail, &key(0)) == [tail]);
 }
 
@@ -111,8 +113,12 @@ fn assert_copies_little(plan: Plan) {
             until("the head's client writes", PATIENCE, || {
                 mesh.ask(head, &["GET", &key(head + 19)]).is_ok_and(|value| value == written)
             });
+            let mut late_writer = mesh.client(head);
             let start = Instant::now();
-            isolate(&mesh, head, tail);
+            cut_off(&mesh, head);
+            // The other clients may all be waiting for replies, which would leave nothing to repair.
+            late_writer.send_lines(&[format!("SET {} late", key(0))]).expect("the head reads");
+            until_only_replica(&mesh, tail);
             until("a second has passed", PATIENCE, || start.elapsed() >= Duration::from_secs(1));
             heal(&mesh);
             mesh.until_well(tail, 3, PATIENCE);
@@ -134,7 +140,8 @@ fn assert_copies_little(plan: Plan) {
 fn assert_keeps_old_data(plan: Plan, restarts_joiner: bool) {
     const KEYS: usize = 4_000;
     let (mut mesh, head, tail) = filled(plan.with("KEYVAL__PLACEMENT__BUDGET", "64KiB"), KEYS);
-    isolate(&mesh, head, tail);
+    cut_off(&mesh, head);
+    until_only_replica(&mesh, tail);
     // The missed writes exceed the data, so the head gets a full copy.
     (0..3).for_each(|_| fill(&mesh, tail, KEYS, key, &"n".repeat(VALUE_BYTES)));
     let streamed = |mesh: &Mesh| mesh.info(tail, "replication", "chain_bytes_streamed");
