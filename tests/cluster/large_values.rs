@@ -9,6 +9,9 @@ use crate::proxy::Weather;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
+/// The proxy holds 1 MiB at a time, so each transfer of 48 MiB takes longer than a command's 2.5 s.
+const SLOW: Weather = Weather { cut: false, delay: Duration::from_millis(100) };
+
 fn settled(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan.hasty().with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_well(0, mesh.nodes.len(), PATIENCE);
@@ -26,13 +29,23 @@ fn connect(mesh: &Mesh, node: usize) -> Client {
     Client::connect(&mesh.nodes[node].client, PATIENCE).expect("it runs")
 }
 
+fn ask_once(client: &mut Client, command: &[&str]) -> Reply {
+    client.ask(command).expect("a reply")
+}
+
+/// A large command is refused if its range moves while it is on its way.
+fn ask_until_applied(client: &mut Client, command: &[&str]) -> Reply {
+    let is_refusal = |reply: &Reply| matches!(reply, Reply::Error(text) if text.starts_with("TRYAGAIN"));
+    (0..5).map(|_| ask_once(client, command)).find(|reply| !is_refusal(reply)).expect("one of five tries is applied")
+}
+
 /// Writes and reads a value through the first node, while another client keeps writing to the same range.
-fn assert_round_trip(mesh: &Mesh, key: &str, bytes: usize) {
+fn assert_round_trip(mesh: &Mesh, key: &str, bytes: usize, ask: fn(&mut Client, &[&str]) -> Reply) {
     let (mut client, mut bystander, value) = (connect(mesh, 0), connect(mesh, 0), "v".repeat(bytes));
     thread::scope(|scope| {
         let large = scope.spawn(|| {
-            assert_eq!(client.ask(&["SET", key, &value]).expect("a reply"), Reply::Simple("OK".into()));
-            match client.ask(&["GET", key]).expect("a reply") {
+            assert_eq!(ask(&mut client, &["SET", key, &value]), Reply::Simple("OK".into()));
+            match ask(&mut client, &["GET", key]) {
                 Reply::Bulk(read) => assert!(read == value),
                 other => panic!("{other:?}"),
             }
@@ -49,18 +62,28 @@ fn assert_round_trip(mesh: &Mesh, key: &str, bytes: usize) {
 #[ignore = "slow: make test-long"]
 fn a_large_value_is_forwarded_replicated_and_read_back_over_slow_links() {
     let mesh = settled(Plan::of(3, 2).spread().with_faults(1));
-    let (key, replicas) = remote_key(&mesh);
-    // The proxy holds 1 MiB at a time, so each of the three transfers takes longer than a command's 2.5 s.
-    let slow = Weather { cut: false, delay: Duration::from_millis(100) };
-    for (from, to) in [(0, replicas[0]), (replicas[0], replicas[1]), (replicas[0], 0)] {
-        mesh.proxy.as_ref().expect("planned").set(from, to, slow);
+    let (key, _) = remote_key(&mesh);
+    // All links are equally slow, so the mesh moves nothing.
+    for (from, to) in (0..3).flat_map(|from| mesh.others(from).into_iter().map(move |to| (from, to))) {
+        mesh.proxy.as_ref().expect("planned").set(from, to, SLOW);
     }
-    assert_round_trip(&mesh, &key, 48 << 20);
+    assert_round_trip(&mesh, &key, 48 << 20, ask_once);
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn a_large_value_arrives_while_its_range_moves_away_from_slow_links() {
+    let mesh = settled(Plan::of(3, 2).spread().with_faults(1));
+    let (key, replicas) = remote_key(&mesh);
+    for (from, to) in [(0, replicas[0]), (replicas[0], replicas[1]), (replicas[0], 0)] {
+        mesh.proxy.as_ref().expect("planned").set(from, to, SLOW);
+    }
+    assert_round_trip(&mesh, &key, 48 << 20, ask_until_applied);
 }
 
 #[test]
 #[ignore = "alone: make test-long"]
 fn the_largest_value_is_forwarded_replicated_archived_and_read_back() {
     let mesh = settled(Plan::of(3, 2).spread().with("KEYVAL__ARCHIVE__MODE", "behind"));
-    assert_round_trip(&mesh, &remote_key(&mesh).0, 512 << 20);
+    assert_round_trip(&mesh, &remote_key(&mesh).0, 512 << 20, ask_once);
 }

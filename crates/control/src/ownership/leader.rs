@@ -516,7 +516,8 @@ impl LeaderState {
             }
         }
         self.settled_ranges = settled;
-        cancelled.into_iter().for_each(|range| self.reports.record_park_timeout(now, range));
+        let first_pause = dictionary.settings.timing.voter_timeout();
+        cancelled.into_iter().for_each(|range| self.reports.record_park_timeout(now, range, first_pause));
         steps
     }
 

@@ -36,8 +36,8 @@ pub(super) struct ReplicaReports {
     parked: BTreeMap<ShardId, (Epoch, NodeIncarnation)>,
     /// The heads that were told to park, that is, to stop executing requests before a hand-over.
     parking: BTreeMap<ShardId, ParkOrder>,
-    /// When each range's hand-over was last cancelled because its head did not finish its pending writes in time.
-    park_timeouts: BTreeMap<ShardId, Instant>,
+    /// The hand-overs that were cancelled because the head did not finish its pending writes in time.
+    park_timeouts: BTreeMap<ShardId, ParkTimeout>,
     /// The commander's recent queries to replicas, by query id.
     queries: BTreeMap<u64, Query>,
     /// When each node was last queried about each range, and for which epoch. Limits retries.
@@ -53,6 +53,17 @@ struct CaughtUp {
     epoch: Epoch,
     joiner: NodeIncarnation,
     source: NodeIncarnation,
+}
+
+/// The longest pause between two tries of a hand-over, as a multiple of the first pause.
+const MAX_PAUSE_FACTOR: u32 = 16;
+
+/// The last cancellation of a hand-over. Each starts an epoch, in which the head sends its pending
+/// writes again. So the pause doubles, or large writes on a slow link would never arrive.
+#[derive(Debug)]
+struct ParkTimeout {
+    at: Instant,
+    pause: Duration,
 }
 
 /// The commander's request that a head park: stop executing requests, so that it can hand over to another replica.
@@ -227,13 +238,14 @@ impl ReplicaReports {
     }
 
     /// Records that a range's hand-over was cancelled because its head did not pause in time, so that the retry is delayed.
-    pub fn record_park_timeout(&mut self, now: Instant, shard: ShardId) {
-        self.park_timeouts.insert(shard, now);
+    pub fn record_park_timeout(&mut self, now: Instant, shard: ShardId, first_pause: Duration) {
+        let doubled = self.park_timeouts.get(&shard).map_or(first_pause, |last| last.pause * 2);
+        self.park_timeouts.insert(shard, ParkTimeout { at: now, pause: doubled.min(first_pause * MAX_PAUSE_FACTOR) });
     }
 
-    /// Whether, within the last `span`, the range's hand-over was cancelled because its head did not pause in time.
-    pub fn has_park_timed_out(&self, now: Instant, shard: ShardId, span: Duration) -> bool {
-        self.park_timeouts.get(&shard).is_some_and(|at| now.since(*at) < span)
+    /// Whether the range's hand-over must still wait, because its head did not pause in time for the last try.
+    pub fn has_park_timed_out(&self, now: Instant, shard: ShardId) -> bool {
+        self.park_timeouts.get(&shard).is_some_and(|last| now.since(last.at) < last.pause)
     }
 
     /// Whether a replica has confirmed that it serves the range in this epoch, in reply to a query sent no earlier than `since`.
@@ -271,6 +283,6 @@ impl ReplicaReports {
         self.vouched.retain(|(shard, _), reply| counts(shard, reply.epoch));
         self.copy_reports.retain(|(shard, _), reply| counts(shard, reply.epoch));
         self.queries.retain(|_, query| now.since(query.at) < patience);
-        self.park_timeouts.retain(|_, at| now.since(*at) < patience * 10);
+        self.park_timeouts.retain(|_, last| now.since(last.at) < last.pause + patience * 2);
     }
 }

@@ -18,6 +18,9 @@ pub const GRACE: Duration = Duration::from_secs(1);
 /// How often the deadlines of overdue commands are checked again while they wait behind the transfer of a large value.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How long beyond its deadline a returned command is tried again during large transfers. Those may be unrelated, and never end.
+const MAX_LATE_RETRY: Duration = Duration::from_secs(30);
+
 /// How long a queue pauses when its head has no room for more commands that wait for locks.
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(100);
 
@@ -129,10 +132,20 @@ impl Router {
             // A large command gets no extension: each of its own retries would count as a large transfer in progress, and extend
             // its deadline.
             ParkReason::Busy => refusals::bytes_of(request) < LARGE_TRANSFER_BYTES,
-            ParkReason::Moving | ParkReason::Held => return self.has_waited_for_room(now, command),
+            ParkReason::Moving | ParkReason::Held if self.has_waited_for_room(now, command) => return true,
+            ParkReason::Moving | ParkReason::Held => self.may_retry_late(now, command),
             ParkReason::Unreachable | ParkReason::Lost => false,
         };
         is_queued && self.route(request.range()).is_some_and(|head| self.is_delayed(now, request.range(), head))
+    }
+
+    /// Whether a command that its head has returned may be tried again during a large transfer. The
+    /// command or its return may have queued behind that value for all of its time.
+    fn may_retry_late(&self, now: Instant, command: CommandId) -> bool {
+        now < self.command_deadline(command) + MAX_LATE_RETRY
+            && self.dictionary().is_some_and(|dictionary| dictionary.paused.is_none())
+            && !self.entry(command).numbering.is_in_doubt()
+            && refusals::bytes_of(self.request(command)) < LARGE_TRANSFER_BYTES
     }
 
     /// Whether a command that its head has returned was probably waiting for the mesh to spread,

@@ -483,12 +483,25 @@ fn a_write_that_has_waited_for_the_mesh_to_spread_is_sent_again_after_the_split(
         let mut case = Case::new(None);
         case.step(adopt(if is_spreading { packed.clone().founded_spreading_urgently() } else { packed.clone() }));
         let [(_, id, 1)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
-        case.step(busy(TWO, ms(11_000)));
-        assert_eq!(case.until(ms(10_000)), []);
+        case.step(busy(TWO, ms(41_000)));
+        assert_eq!(case.until(ms(40_000)), []);
         let mut effects = case.carried(TWO, id, vec![not_head()]);
-        effects.extend(case.until(ms(10_500)));
+        effects.extend(case.until(ms(40_500)));
         assert_eq!(sent(&effects).len(), usize::from(is_spreading));
         assert_eq!(error_codes(&effects).is_empty(), is_spreading);
+    }
+}
+
+#[test]
+fn a_write_that_is_returned_behind_a_large_value_is_sent_again() {
+    for outcome in [not_head(), Outcome::NotApplied(NotApplied::Held)] {
+        let mut case = Case::new(Some(TWO));
+        let [(_, id, 1)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
+        case.step(busy(TWO, ms(11_000)));
+        assert_eq!(case.until(ms(10_000)), []);
+        let mut effects = case.carried(TWO, id, vec![outcome]);
+        effects.extend(case.until(ms(10_500)));
+        assert_eq!((sent(&effects).len(), error_codes(&effects)), (1, vec![]));
     }
 }
 

@@ -556,9 +556,7 @@ impl StepContext<'_> {
         match ready {
             NextStep::Change(..) => ready,
             _ if late => NextStep::CancelHandOver(self.cancel_hand_over(shard, chain)),
-            NextStep::Park(..) if self.reports.has_park_timed_out(self.now, shard, timing.voter_timeout()) => {
-                NextStep::Wait(WaitReason::Busy)
-            }
+            NextStep::Park(..) if self.reports.has_park_timed_out(self.now, shard) => NextStep::Wait(WaitReason::Busy),
             _ => ready,
         }
     }

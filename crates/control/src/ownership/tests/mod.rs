@@ -443,6 +443,19 @@ fn a_hand_over_is_cancelled_if_the_head_does_not_park() {
 }
 
 #[test]
+fn the_pause_between_cancelled_hand_overs_grows() {
+    let mut mesh = TestMesh::grown(2, 1);
+    mesh.never_park = true;
+    mesh.join(3);
+    let epochs = |mesh: &TestMesh| mesh.dictionary.chains.iter().map(|chain| chain.epoch.0).collect::<Vec<_>>();
+    mesh.run(Duration::from_secs(45));
+    let before = epochs(&mesh);
+    mesh.run(Duration::from_secs(60));
+    let most_tries = epochs(&mesh).iter().zip(before).map(|(after, before)| after - before).max();
+    assert!(matches!(most_tries, Some(1 | 2)), "{most_tries:?}");
+}
+
+#[test]
 fn a_short_silence_changes_no_chain() {
     for factor in 1..=2 {
         let mut mesh = TestMesh::grown(3, factor);
