@@ -22,7 +22,8 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
     match bug {
         VoteUnsynced | RecordsUnsynced | CommanderUnsynced => true,
 
-        ConfirmedAlone | SoleUnleased | SilentDeath | OldCopyKept => has_focus(Focus::SoleReplicas),
+        ConfirmedAlone | SoleUnleased | SilentDeath => has_focus(Focus::SoleReplicas),
+        OldCopyKept => plan.race == Some(Race::LostSource),
         DriftIgnored | PromotedFreely | LoadingGivesNone => plan.race == Some(Race::Succession),
         ReaderForgotten => has_focus(Focus::Failover) && plan.reads_anywhere,
         NeverRewound | PatchIgnored => plan.focus.is_none() && !plan.upgrades,

@@ -302,12 +302,13 @@ impl Nemesis {
     pub(super) fn aim_at_race(&mut self, race: Race, world: &mut World, only: Option<&[Fault]>) {
         let is_allowed = |fault| only.is_none_or(|only| only.contains(&fault));
         self.race = Some(race);
-        if race != Race::Succession {
-            return;
-        }
-        let fault = if is_allowed(Fault::Succession) { Fault::Succession } else { Fault::Peace };
-        self.faults.resize(self.faults.len() * 2, fault);
-        if is_allowed(Fault::Drift) {
+        let fault = match race {
+            Race::Succession => Fault::Succession,
+            Race::LostSource => Fault::Joiner,
+            Race::LateApply => return,
+        };
+        self.faults.resize(self.faults.len() * 2, if is_allowed(fault) { fault } else { Fault::Peace });
+        if race == Race::Succession && is_allowed(Fault::Drift) {
             let now = world.now();
             for (place, ppm) in world.places.iter_mut().zip([DRIFT_PPM, -DRIFT_PPM].into_iter().cycle()) {
                 place.clock.set_drift(now, ppm);

@@ -85,6 +85,9 @@ pub(super) enum Race {
     Succession,
     /// A head neither receives a commit nor can ask for it, until the decision could be deleted.
     LateApply,
+    /// The only serving replica is lost when its joiner has just got a complete copy. The mesh is
+    /// being upgraded and has no archive, so the range restarts empty instead of from that copy.
+    LostSource,
 }
 
 impl Race {
@@ -94,6 +97,7 @@ impl Race {
             _ if round % 4 != 3 => None,
             Focus::Failover => Some(Self::Succession),
             Focus::Transactions => Some(Self::LateApply),
+            Focus::Transfers => Some(Self::LostSource),
             _ => None,
         }
     }
@@ -211,11 +215,17 @@ impl Plan {
     fn narrowed_to(self, focus: Focus, seed: u64) -> Self {
         let needs_shards = focus == Focus::Transactions;
         let spread = spread(seed, needs_shards);
+        let race = Race::of(focus, seed);
+        let loses_sources = race == Some(Race::LostSource);
         Self {
             spread,
             changes_spread: changes_spread(seed, spread) && (!needs_shards || one_in(2, seed ^ 0x5B4D)),
             focus: Some(focus),
-            race: Race::of(focus, seed),
+            race,
+            upgrades: self.upgrades || loses_sources,
+            has_sick_nodes: self.has_sick_nodes && !loses_sources,
+            archiving: if loses_sources { Archiving::Off } else { self.archiving },
+            shares_archive: self.shares_archive && !loses_sources,
             database: Database::ZERO,
             memory: usize::MAX,
             collections: if focus.is_dense() { 0 } else { self.collections },

@@ -16,7 +16,7 @@ use crate::network::{Host, between};
 use crate::node::MachineId;
 use crate::world::World;
 use keyval_messages::ownership::{Chain, Replica};
-use keyval_types::RangeId;
+use keyval_types::{RangeId, Stamp};
 
 /// How long to wait for a replica transfer to start: by itself, and after provoking one.
 const JOIN_WITHIN: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(3));
@@ -65,6 +65,12 @@ impl Nemesis {
         let (range, source, joiner) = self.find_join(world)?;
         world.wake_clients();
         let (source, joiner) = (host_of(world, &source)?, host_of(world, &joiner)?);
+        if self.race == Some(Race::LostSource) && self.random.gen_ratio(3, 4) {
+            // The joiner's acknowledgement is still on its way, so the commander cannot promote it.
+            world.until(MS * 200, |world| has_complete_copy(world, joiner, range));
+            self.restart_quickly(world, source);
+            return Some(());
+        }
         let commander = world.commander().map(|it| it.host);
         if self.random.gen_ratio(1, 2) {
             // Stall the commander, so that it learns late that the new replica has caught up.
@@ -245,6 +251,12 @@ fn is_gated(world: &World, source: Host, range: RangeId) -> bool {
     let seen =
         world.places[source.0].node.as_ref().map(|node| node.store_of(range).inspect(range, world.clock(source)));
     seen.flatten().is_some_and(|seen| seen.gate)
+}
+
+/// A joiner has no last write until its copy is complete.
+fn has_complete_copy(world: &World, joiner: Host, range: RangeId) -> bool {
+    let progress = world.places[joiner.0].node.as_ref().and_then(|node| node.progress(range));
+    progress.is_some_and(|progress| progress.applied != Stamp::default())
 }
 
 pub(super) fn lists(chain: &Chain, replica: &Replica) -> bool {
