@@ -39,6 +39,8 @@ const SHRINK_DIVISOR: usize = 50;
 const MIN_FRAGMENTED_BYTES: usize = 4 << 20;
 const FRAGMENTED_DIVISOR: usize = 10;
 const TIGHT_FRAGMENTED_DIVISOR: usize = 30;
+/// A pass that leaves more than one part in this many fragmented is repeated once.
+const REPEAT_FRAGMENTED_DIVISOR: usize = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Measurement {
@@ -46,6 +48,8 @@ struct Measurement {
     resident: usize,
     /// The bytes that count toward `memory.max`.
     data: usize,
+    /// The resident memory when `data` was counted, which was up to a health check ago.
+    resident_at_count: usize,
     is_defragmenting: bool,
     is_purge_requested: bool,
 }
@@ -59,6 +63,8 @@ struct Guard {
     /// The size of the data when that pass began.
     data_before_pass: usize,
     is_pass_owed: bool,
+    /// Whether the last pass ran because the one before had left much.
+    is_repeat: bool,
 }
 
 pub fn spawn(node: Arc<Node>) -> io::Result<()> {
@@ -83,8 +89,9 @@ fn run(node: &Node) -> ! {
         let usage = allocator::usage();
         let resident = allocator::anonymous_resident_bytes();
         let data = node.sum(|stats| &stats.held) as usize;
+        let resident_at_count = state.at_last_count.load(Ordering::Relaxed);
         let last_pass = guard.verdict.pass;
-        guard.review(Measurement { usage, resident, data, is_defragmenting, is_purge_requested });
+        guard.review(Measurement { usage, resident, data, resident_at_count, is_defragmenting, is_purge_requested });
         if guard.verdict.pass != last_pass {
             state.defragmenting.store(node.workers, Ordering::Release);
         }
@@ -116,7 +123,11 @@ impl Guard {
     fn begin_pass(&mut self, Measurement { usage, data, .. }: Measurement) -> bool {
         // Deletions during a pass leave gaps behind it, which another pass would close.
         let has_shrunk = data < self.data_before_pass - self.data_before_pass / SHRINK_DIVISOR;
-        let unavoidable = self.unavoidable.unwrap_or(if has_shrunk { 0 } else { usize::MAX }).min(usage.fragmented);
+        // Data that was written and deleted between two measurements shows only in its gaps.
+        let has_left_much =
+            self.unavoidable.is_none() && usage.fragmented > usage.allocated / REPEAT_FRAGMENTED_DIVISOR;
+        let may_close_more = has_shrunk || has_left_much && !self.is_repeat;
+        let unavoidable = self.unavoidable.unwrap_or(if may_close_more { 0 } else { usize::MAX }).min(usage.fragmented);
         let divisor = if self.verdict.is_tight { TIGHT_FRAGMENTED_DIVISOR } else { FRAGMENTED_DIVISOR };
         let is_worthwhile = usage.fragmented - unavoidable >= MIN_FRAGMENTED_BYTES.max(usage.allocated / divisor);
         let is_owed = std::mem::take(&mut self.is_pass_owed);
@@ -126,15 +137,18 @@ impl Guard {
         }
         self.unavoidable = None;
         self.data_before_pass = data;
+        self.is_repeat = has_left_much && !has_shrunk;
         self.verdict.pass += 1;
         self.verdict.is_pass_forced = is_owed || self.verdict.is_tight;
         true
     }
 
-    fn data_limit(&self, Measurement { resident, data, .. }: Measurement, is_defragmenting: bool) -> Option<usize> {
+    fn data_limit(&self, measured: Measurement, is_defragmenting: bool) -> Option<usize> {
+        let Measurement { resident, data, resident_at_count, .. } = measured;
         let full = self.level(FULL_PERCENT)?;
         Some(if resident <= full {
-            data + (full - resident)
+            // Keys that were evicted since the count are in `data`, so their memory is no further room.
+            data + full.saturating_sub(resident_at_count)
         } else if is_defragmenting && resident < self.level(CRITICAL_PERCENT)? {
             data
         } else {
@@ -151,6 +165,10 @@ mod tests {
 
     fn fragmented(megabytes: usize) -> Measurement {
         Measurement { usage: Usage { allocated: 200 * MB, fragmented: megabytes * MB }, ..Measurement::default() }
+    }
+
+    fn with_data(data: usize, resident: usize) -> Measurement {
+        Measurement { data: data * MB, resident: resident * MB, resident_at_count: resident * MB, ..fragmented(1) }
     }
 
     #[test]
@@ -175,6 +193,25 @@ mod tests {
     }
 
     #[test]
+    fn a_pass_that_leaves_much_is_repeated_once() {
+        let mut guard = Guard::default();
+        let passes = [1, 30, 150, 150, 150].map(|megabytes| {
+            guard.review(fragmented(megabytes));
+            guard.verdict.pass
+        });
+        assert_eq!(passes, [0, 1, 2, 2, 2]);
+    }
+
+    #[test]
+    fn changes_of_the_data_since_its_count_do_not_change_its_limit() {
+        let mut guard = Guard { container_limit: Some(1_000 * MB), ..Guard::default() };
+        for resident in [600, 700, 800] {
+            guard.review(Measurement { resident: resident * MB, ..with_data(500, 700) });
+            assert_eq!(guard.verdict.data_limit, Some(700 * MB), "{resident} MB resident");
+        }
+    }
+
+    #[test]
     fn a_purge_during_a_pass_forces_the_next_one() {
         let mut guard = Guard::default();
         guard.review(Measurement { is_defragmenting: true, is_purge_requested: true, ..fragmented(1) });
@@ -195,7 +232,7 @@ mod tests {
             (820, false, true, 580),
             (790, false, false, 610),
         ] {
-            guard.review(Measurement { resident: resident * MB, data: 500 * MB, is_defragmenting, ..fragmented(1) });
+            guard.review(Measurement { is_defragmenting, ..with_data(500, resident) });
             let verdict = (guard.verdict.is_tight, guard.verdict.data_limit);
             assert_eq!(verdict, (is_tight, Some(data_limit * MB)), "{resident} MB resident");
         }

@@ -27,6 +27,8 @@ pub struct Verdict {
 #[derive(Debug, Default)]
 pub struct ResidentMemory {
     verdict: Mutex<Verdict>,
+    /// The anonymous resident memory when a worker last counted its data. Zero outside a container.
+    pub at_last_count: AtomicUsize,
     /// The workers that have not finished the latest pass.
     pub defragmenting: AtomicUsize,
     /// How many passes the workers have completed.

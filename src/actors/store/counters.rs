@@ -9,6 +9,7 @@ use std::time::Duration;
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::search::index_usage;
 use keyval_machines::store::{RemovedKeys, Store, TransferCounters, compression};
+use keyval_os::allocator::anonymous_resident_bytes;
 use keyval_types::{Database, Instant, RangeId};
 
 use crate::actors::store::worker::Worker;
@@ -103,6 +104,9 @@ impl Worker {
         stats.bytes.store(machine.memory() as u64, Ordering::Relaxed);
         stats.dataset.store(machine.dataset() as u64, Ordering::Relaxed);
         stats.held.store(machine.used_bytes() as u64, Ordering::Relaxed);
+        if self.node.settings.container_share().is_some() {
+            self.node.resident.at_last_count.store(anonymous_resident_bytes(), Ordering::Relaxed);
+        }
         let compressed = compression::sizes(&machine);
         stats.compressed_plain_bytes.store(compressed.plain as u64, Ordering::Relaxed);
         stats.compressed_stored_bytes.store(compressed.stored as u64, Ordering::Relaxed);
