@@ -33,10 +33,13 @@ fn ask_once(client: &mut Client, command: &[&str]) -> Reply {
     client.ask(command).expect("a reply")
 }
 
-/// A large command is refused if its range moves while it is on its way.
+/// A command can fail if its range moves while it, or its reply, is behind a large value.
 fn ask_until_applied(client: &mut Client, command: &[&str]) -> Reply {
-    let is_refusal = |reply: &Reply| matches!(reply, Reply::Error(text) if text.starts_with("TRYAGAIN"));
-    (0..5).map(|_| ask_once(client, command)).find(|reply| !is_refusal(reply)).expect("one of five tries is applied")
+    let is_transient = |text: &str| text.starts_with("TRYAGAIN") || text.starts_with("UNCERTAIN");
+    let mut replies = (0..5).map(|_| ask_once(client, command));
+    replies
+        .find(|reply| !matches!(reply, Reply::Error(text) if is_transient(text)))
+        .expect("one of five tries succeeds")
 }
 
 /// Writes and reads a value through the first node, while another client keeps writing to the same range.
@@ -51,7 +54,7 @@ fn assert_round_trip(mesh: &Mesh, key: &str, bytes: usize, ask: fn(&mut Client, 
             }
         });
         until("the value has been written and read", PATIENCE, || {
-            let reply = bystander.ask(&["INCR", &format!("{key}counter")]).expect("a reply");
+            let reply = ask(&mut bystander, &["INCR", &format!("{key}counter")]);
             assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
             large.is_finished()
         });
