@@ -251,7 +251,7 @@ def delete_all_pods(release: Release) -> None:
 
 
 def lose_volume(release: Release) -> None:
-    """The second pod must wait for the first one's successor, because the mesh needs its vote."""
+    """The second pod hands its ranges and its vote to the third, which serves alone until both are back."""
     with under_load(release, "lose a volume, and delete another pod meanwhile", is_planned=False):
         run("kubectl", "cordon", "node1")
         lost = f"{release.name}-0"
@@ -261,7 +261,8 @@ def lose_volume(release: Release) -> None:
         old_pods = delete_pod(release, lost)
         run("ctr", "--namespace", "k8s.io", "tasks", "kill", "--signal", "SIGKILL", container)
         old_pods |= delete_pod(release, f"{release.name}-1")
-        until("status says why a pod stays", lambda: "no majority" in release.problems().get("node-stopping", ""))
+        until("both pods have exited", lambda: not release.uids() & old_pods)
+        until("the last pod accepts writes", lambda: release.call("SET", "alone", "1"))
         run("kubectl", "uncordon", "node1")
         release.settle(3, old_pods)
         new_ids = {node["id"] for node in release.ask("NODES")["nodes"]}
