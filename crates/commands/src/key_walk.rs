@@ -24,9 +24,9 @@ pub use super::work::Goal;
 /// How many runs one round scans.
 const RUNS_PER_ROUND: usize = 64;
 
-/// How many keys one round of `KEYS` examines, and how many in one run.
+/// How many keys one round of `KEYS` examines, and how many for each range of a run.
 const KEYS_PER_ROUND: usize = 16 << 10;
-const KEYS_PER_RUN: usize = 4 << 10;
+const KEYS_PER_RANGE: usize = 4 << 10;
 
 /// `RANDOMKEY` picks among about this many neighbouring keys, which evens out the gaps between their positions.
 const SAMPLE_SIZE: usize = 16;
@@ -243,7 +243,7 @@ impl KeyWalk {
 
     fn request(&self, cursor: &Cursor) -> RangeRequest {
         let count = match self.goal {
-            Goal::Matching => KEYS_PER_RUN.min(KEYS_PER_ROUND / self.open.len()),
+            Goal::Matching => (KEYS_PER_RANGE * cursor.run.len()).min(KEYS_PER_ROUND / self.open.len()),
             Goal::Random => SAMPLE_SIZE,
         };
         let scan = ["SCAN".into(), cursor.position.to_string().into(), "COUNT".into(), count.to_string().into()];
