@@ -180,9 +180,14 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const COMPRESSION: Self = Self::PARTIAL_FAILURES;
 
+    /// Lets nodes report how long their disks take to sync, and records in the dictionary the nodes
+    /// whose disks or links keep failing.
+    #[doc(hidden)]
+    pub const SLOW_DISKS: Self = Self(13);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::PARTIAL_FAILURES;
+    pub const HIGHEST: Self = Self::SLOW_DISKS;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {

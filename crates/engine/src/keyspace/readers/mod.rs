@@ -28,7 +28,7 @@ use super::{Keyspace, Kind, Ledger};
 use crate::values::stream;
 
 const _: () = assert!(
-    FeatureLevel::HIGHEST.0 == 12,
+    FeatureLevel::HIGHEST.0 == 13,
     "add the new level's records to `level_of`, and rewrite them in `Downgrade` and `updates::Reader`"
 );
 
