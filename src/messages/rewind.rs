@@ -27,7 +27,7 @@ impl RewindFrame {
     }
 }
 
-/// The steps of a rewind, in their order.
+/// The steps of a rewind in their order, and the refusal of a full copy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RewindMessage {
     /// To the joiner: the last stamp of each epoch in the source's backlog, in ascending order.
@@ -36,6 +36,9 @@ pub enum RewindMessage {
     Divergence(Option<Box<Divergence>>),
     /// To the joiner: the source's version of those records.
     Patch(Box<Patch>),
+    /// To a replica that sends a full copy: the joiner takes its copy from another one, and wants no
+    /// transfer up to this number. Feature level 13.
+    Declined(u32),
 }
 
 /// What a joiner has changed since its log parted from that of its source.

@@ -32,8 +32,7 @@ fn rewinds_keep_their_bytes() {
     let divergence = Divergence { applied: STAMP, common: STAMP, ranges: changed };
     let ranges = vec![(RANGE, vec![Change::Delete(KEY)])];
     let patch = Patch { streaming: 2, applied: STAMP, common: STAMP, until: STAMP, stamps: vec![STAMP], ranges };
-    let messages =
-        variants!(RewindMessage: History(vec![STAMP]), Divergence(Some(Box::new(divergence))), Patch(Box::new(patch)));
+    let messages = variants!(RewindMessage: History(vec![STAMP]), Divergence(Some(Box::new(divergence))), Patch(Box::new(patch)), Declined(2));
     let frames = wrap(messages, |message| {
         NodeMessage::Rewind(RewindFrame { shard: ShardId::starting_at(RANGE), epoch: EPOCH, message })
     });

@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_control::Machine;
 pub use keyval_engine::commands::blocking::WaiterId;
-use keyval_engine::commands::blocking::{BlockingReply, RECEIPT_LIFETIME, hold};
+use keyval_engine::commands::blocking::{BlockingReply, POP_PATIENCE, RECEIPT_LIFETIME, hold};
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, Reply};
@@ -35,7 +35,7 @@ pub use super::action::Interruption;
 use super::errors;
 
 /// How long after an attempt its result is asked for. A head keeps the receipt longer, whatever the drift of the clocks.
-pub const RECALL_WINDOW: Duration = Duration::from_secs(30);
+pub const RECALL_WINDOW: Duration = POP_PATIENCE;
 const _: () = assert!(RECALL_WINDOW.as_secs() * 3 / 2 <= RECEIPT_LIFETIME.as_secs());
 
 /// The pause after a refusal.

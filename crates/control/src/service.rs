@@ -1,5 +1,6 @@
 //! Whether commands on this node succeed (guard H5 in docs/internals/protocol.md). `/health` and
-//! status follow from that, so they also show faults that nobody has thought of.
+//! status follow from that, so they also show faults that nobody has thought of. A node that serves
+//! passes, whatever else is wrong: a fault that all nodes share must not take them all out.
 //!
 //! A load balancer sends no commands to a node that it has taken out. So the node sends a read of
 //! its own once per failure timeout, on the path of its clients' commands. It also watches how
@@ -40,8 +41,8 @@ pub struct Outcomes {
 pub struct ServiceMonitor {
     /// When a read of the monitor or a client's command last succeeded.
     last_success: Instant,
-    /// Whether the monitor's latest read has failed.
-    has_failed: bool,
+    /// Whether the monitor's latest read was served. None before the first has ended.
+    was_served: Option<bool>,
     /// The range of that success, until it is read again.
     served_range: Option<RangeId>,
     rounds: usize,
@@ -55,7 +56,7 @@ impl ServiceMonitor {
     pub fn new(now: Instant) -> Self {
         Self {
             last_success: now,
-            has_failed: false,
+            was_served: None,
             served_range: None,
             rounds: 0,
             failures: VecDeque::new(),
@@ -79,7 +80,7 @@ impl ServiceMonitor {
 
     /// Takes the outcome of one of those reads.
     pub fn on_read(&mut self, now: Instant, range: RangeId, is_served: bool) {
-        self.has_failed = !is_served;
+        self.was_served = Some(is_served);
         if is_served {
             self.last_success = now;
             self.served_range = Some(range);
@@ -105,13 +106,18 @@ impl ServiceMonitor {
         self.failures.clear();
     }
 
+    /// Whether the latest read has shown that this node serves.
+    pub fn is_serving(&self) -> bool {
+        self.was_served == Some(true)
+    }
+
     /// The problem to report, if commands keep failing.
     pub fn problem(&self, now: Instant, timing: &Timing) -> Option<HealthProblem> {
         if planted::is(Bug::HealthByCauses) {
             return None;
         }
         let limit = timing.failure_timeout * FAILING_TIMEOUTS;
-        if self.has_failed && now.since(self.last_success) >= limit {
+        if self.was_served == Some(false) && now.since(self.last_success) >= limit {
             return Some(HealthProblem::FailingCommands { is_total: true });
         }
         let (began, before) = self.failures.front()?;
@@ -136,9 +142,14 @@ pub fn known_poor_links(dictionary: &Dictionary, problems: &BTreeMap<NodeId, Vec
     PoorLinks::new(dictionary, problems, running.map(|member| member.node.id).collect())
 }
 
-/// Why clients should use another node than `me`, given the problems of all nodes. Empty if the
-/// node serves.
-pub fn obstacles(published: &Published, me: NodeId, problems: &BTreeMap<NodeId, Vec<HealthProblem>>) -> Vec<String> {
+/// Why clients should use another node than `me`, given the problems of all nodes and
+/// [`ServiceMonitor::is_serving`]. Empty if the node serves.
+pub fn obstacles(
+    published: &Published,
+    me: NodeId,
+    is_serving: bool,
+    problems: &BTreeMap<NodeId, Vec<HealthProblem>>,
+) -> Vec<String> {
     let dictionary = &published.dictionary;
     let heads_ranges = |name: &str| {
         let mut named = dictionary.roster.values().filter(|peer| peer.node.name == name);
@@ -149,10 +160,17 @@ pub fn obstacles(published: &Published, me: NodeId, problems: &BTreeMap<NodeId, 
         HealthProblem::FailingCommands { is_total } => *is_total,
         // The other end may be at fault.
         HealthProblem::PoorLink(..) => false,
-        HealthProblem::ArchiveFailed | HealthProblem::Other(_) => true,
+        // If these keep commands from succeeding, the monitor finds that out.
+        HealthProblem::ArchiveFailed | HealthProblem::SlowDisk { .. } | HealthProblem::Other(_) => {
+            planted::is(Bug::HealthByFaults)
+        }
     };
     let own = problems.get(&me).into_iter().flatten();
     let mut obstacles: Vec<String> = own.filter(is_obstacle).map(ToString::to_string).collect();
+    // Complete chains serve without a commander.
+    if published.commander.is_none() && !is_serving {
+        obstacles.push("no commander is known".into());
+    }
     if known_poor_links(dictionary, problems).is_isolated(me) && !planted::is(Bug::HealthByCauses) {
         obstacles.push("this node has no usable link to most others".into());
     }

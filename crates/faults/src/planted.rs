@@ -122,6 +122,11 @@ bugs! {
     LinksUnjudged "links-unjudged" "H1: any message from a peer counts as proof that its link works",
     CommanderStays "commander-stays" "H3: a commander keeps its role although another voter reaches more nodes",
     HealthByCauses "health-by-causes" "H5: a node passes its health check although its commands fail",
+    PopTimesOut "pop-times-out" "G37: a direct pop in doubt is given up as soon as a plain write",
+    ReturnedIgnored "returned-ignored" "H6: a replica that has failed twice is replaced by a full copy instead of catching up",
+    CopiesFromSick "copies-from-sick" "H7: a joiner takes its full copy from a slow predecessor",
+    HeartbeatsAwaitDisk "heartbeats-await-disk" "H8: a follower's heartbeat responses wait for its journal",
+    HealthByFaults "health-by-faults" "H5: a node that serves its clients fails its health check for a slow disk",
     SearchRepeatsMoved "search-repeats-moved" "Q4: a search visits a moving key at both of its ranges",
 }
 

@@ -26,7 +26,7 @@ pub fn flushed(store: &Store) -> &Flushed {
 /// For each range from which flushes have deleted keys since the last call: the Unix time of the
 /// latest in milliseconds, and the number of keys.
 pub fn take_flush_counts(store: &mut Store) -> BTreeMap<RangeId, (u64, usize)> {
-    store.shared.flushed.take_counts()
+    store.take_flush_counts()
 }
 
 /// What the commands of the store's shards have recently waited for.

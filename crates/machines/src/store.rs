@@ -150,6 +150,11 @@ impl Machine for Store {
             }),
             Input::Handoff(handoff) => self.on_handoff(now, *handoff, effects),
             Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
+            Input::SlowPeers(peers) => {
+                self.shared.slow_peers = peers;
+                let joiners = self.replicas.shards_mut().filter(|replica| !replica.replication.serves());
+                self.touched.extend(joiners.map(|replica| replica.id().first_range()));
+            }
             Input::LargeTransfers(transfers) => self.shared.large_transfers = transfers,
             Input::Vouch { id, ranges } => self.confirm_serving(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),
@@ -409,6 +414,10 @@ impl Store {
         let Some(replica) = self.replicas.shard_mut(range) else { return };
         act(replica, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
         self.touched.push(range);
+    }
+
+    pub(crate) fn take_flush_counts(&mut self) -> BTreeMap<RangeId, (u64, usize)> {
+        self.shared.flushed.take_counts(|range| self.replicas.shard(range).map(|replica| &replica.replication))
     }
 
     fn at_neighbours(

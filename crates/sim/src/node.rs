@@ -44,7 +44,7 @@ use compression::RandomCompression;
 pub(crate) use control::Proposal;
 pub use interface::{MachineId, Setup};
 pub(crate) use interface::{NodeInput, Output};
-pub(crate) use session::Connection;
+pub(crate) use session::{Connection, MUST_BLOCK};
 use worker::{Worker, WorkerInput};
 
 pub use crate::deprecated::node::*;

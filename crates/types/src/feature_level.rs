@@ -180,8 +180,7 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const COMPRESSION: Self = Self::PARTIAL_FAILURES;
 
-    /// Lets nodes report how long their disks take to sync, and records in the dictionary the nodes
-    /// whose disks or links keep failing.
+    /// Lets nodes report how long their disks take to sync, and lets a full copy bypass a slow replica.
     #[doc(hidden)]
     pub const SLOW_DISKS: Self = Self(13);
 

@@ -206,6 +206,7 @@ impl Writer {
         if !self.append(records, bytes) {
             return None;
         }
+        self.node.health.record_sync(self.node.now().instant.since(start));
         self.node.activity.logs.record_latency(LatencyEvent::ArchiveSync, start, self.node.now());
         if self.node.settings.archive.mode == ArchiveMode::Through {
             self.node.activity.archive_writes.note(start, self.node.now().instant);

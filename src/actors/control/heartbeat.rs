@@ -12,9 +12,11 @@ use keyval_control::heartbeat::{self, Effect, Input};
 use keyval_control::{election, ownership};
 use keyval_machines::{router, store};
 use keyval_messages::node::{ControlMessage, HealthProblem};
-use keyval_types::{Instant, NodeId, Version};
+use keyval_settings::ArchiveMode;
+use keyval_types::{Instant, NodeId, Timing, Version};
 
 use super::archive_outage::ArchiveOutage;
+use super::disk_probe;
 use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
 use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::{deliver, offer};
@@ -112,17 +114,22 @@ impl Heartbeat {
         let pace = self.node.published().map_or(timing, |published| published.dictionary.holder_timing());
         let interval = (pace.failure_timeout / 2).max(Duration::from_millis(100));
         self.report_long_steps(now, interval);
+        self.check_disk(now, &timing, context);
         let archive_problem = self.node.archive_problem();
         // Give up ranges only for a failing local archive. Moving them does not help if all nodes share the same database.
         let is_disk_failing = archive_problem.is_some() && !self.node.me.shares;
         let has_failed = self.archive_outage.update(now, is_disk_failing, timing.voter_timeout());
         let failing_commands = self.node.health.failing_commands.get();
-        let problems: Vec<HealthProblem> = self
+        let stalled_workers: Vec<String> = self
             .last_reply
             .iter()
             .enumerate()
             .filter(|(_, at)| now.since(**at) > timeout)
             .map(|(worker, at)| format!("worker {worker} has not responded for {:.1} s", now.since(*at).as_secs_f32()))
+            .collect();
+        self.node.health.stalled_workers.set(stalled_workers.clone());
+        let problems: Vec<HealthProblem> = stalled_workers
+            .into_iter()
             .chain(archive_problem)
             .map(HealthProblem::Other)
             .chain(has_failed.then_some(HealthProblem::ArchiveFailed))
@@ -143,6 +150,15 @@ impl Heartbeat {
         let streamed = self.node.stats.iter().map(|stats| stats.bytes_streamed.load(Ordering::Relaxed)).sum();
         self.step(Input::Streamed(streamed), context);
         context.run_later(interval, Self::check_health);
+    }
+
+    /// Tells the state machine of a slow sync, and publishes what it has measured of the disk.
+    fn check_disk(&mut self, now: Instant, timing: &Timing, context: &mut Context<Self>) {
+        if self.node.health.take_longest_sync(now) >= heartbeat::slow_sync_time(timing) {
+            let writes_wait = self.node.settings.archive.mode == ArchiveMode::Through && !self.node.me.shares;
+            self.step(Input::SlowSync { writes_wait }, context);
+        }
+        self.node.health.slow_sync.set(self.driver.machine().slow_sync());
     }
 
     /// Keeps the data connections to these peers in use, and tells the state machine which of theirs are silent.
@@ -267,6 +283,12 @@ impl MachineActor for Heartbeat {
             Effect::Forecast(forecast) => node.health.forecast.set(forecast),
             Effect::CheckData(peers) => self.check_data(&peers),
             Effect::Doubts(node, peers) => deliver(&actors.ownership, ownership::Input::Doubts(node, peers)),
+            Effect::ProbeDisk => disk_probe::start(node),
+            Effect::SlowPeers(peers) => {
+                for store in &actors.stores {
+                    deliver(store, store::Input::SlowPeers(peers.clone()));
+                }
+            }
             Effect::Note(event) => node.observe_event(event),
         }
     }

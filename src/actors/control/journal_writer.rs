@@ -73,6 +73,7 @@ impl JournalWriter {
         let highest = batch.iter().map(|save| save.number).max().expect("the batch is not empty");
         let start = self.node.now().instant;
         let result = self.journal.write(&batch).or_else(|error| self.retry(error, &batch));
+        self.node.health.record_sync(self.node.now().instant.since(start));
         self.node.activity.logs.record_latency(LatencyEvent::JournalSync, start, self.node.now());
         let failure = result.as_ref().err().map(ToString::to_string);
         deliver(&self.election, failure.map_or(Input::Persisted(highest), Input::DiskFailed));

@@ -3,6 +3,7 @@
 
 mod archive_outage;
 pub mod discovery;
+mod disk_probe;
 pub mod election;
 pub mod founder;
 pub mod groups;

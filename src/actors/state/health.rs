@@ -1,6 +1,7 @@
 //! What this node knows of its own and its peers' health, for heartbeats, `MESH STATUS` and `/health`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,6 +14,9 @@ use keyval_types::{Instant, MeshId, NodeId, Version};
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::other_meshes::OtherMeshes;
+
+/// An operation of the archive, such as the end of a compaction, may sync this often.
+const MAX_SYNCS_PER_OPERATION: u32 = 4;
 
 /// A value that one thread replaces and any thread reads.
 #[derive(Default)]
@@ -34,6 +38,14 @@ pub struct Health {
     pub problems: Latest<BTreeMap<NodeId, Vec<HealthProblem>>>,
     /// Present while this node's commands keep failing.
     pub failing_commands: Latest<Option<HealthProblem>>,
+    /// Whether this node's latest read of its own was served.
+    pub is_serving: AtomicBool,
+    /// Describes the workers that do not respond.
+    pub stalled_workers: Latest<Vec<String>>,
+    /// The longest sync of the journal or the archive since the last health check, in microseconds.
+    longest_sync_us: AtomicU64,
+    /// How long a sync takes, if the disk is slow, and otherwise zero.
+    pub slow_sync: Latest<Duration>,
     /// The leases that this node holds.
     pub leases: Latest<Arc<Leases>>,
     /// The progress of range moves, if any are known to be under way.
@@ -72,8 +84,19 @@ impl Health {
         })
     }
 
-    /// The archive's error, or a warning if its current operation has taken longer than `timeout`.
+    pub fn record_sync(&self, took: Duration) {
+        self.longest_sync_us.fetch_max(took.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// The longest sync since the last call, including an operation of the archive that is still running.
+    pub fn take_longest_sync(&self, now: Instant) -> Duration {
+        let running = self.archive_busy_since.get().map(|since| now.since(since)).unwrap_or_default();
+        running.max(Duration::from_micros(self.longest_sync_us.swap(0, Ordering::Relaxed)))
+    }
+
+    /// The archive's error, or a warning if its current operation has taken `timeout` longer than the disk explains.
     pub fn archive_problem(&self, now: Instant, timeout: Duration) -> Option<String> {
+        let timeout = timeout + self.slow_sync.get() * MAX_SYNCS_PER_OPERATION;
         self.archive_error.get().or_else(|| {
             let stalled = self.archive_busy_since.get().map(|since| now.since(since)).filter(|span| *span > timeout)?;
             Some(format!("the archive has been stalled for {:.1} s; check its disk", stalled.as_secs_f32()))

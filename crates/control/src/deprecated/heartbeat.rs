@@ -59,7 +59,10 @@ convert! { CurrentEffect => Effect:
     Apart { by, about, lasting }, Expired { node, incarnation, silent_for }, Progress(value), Full(value),
     Note(value);
     CurrentEffect::Forecast(_) => unreachable!("no released input has a forecast"),
-    CurrentEffect::CheckData(_) | CurrentEffect::Doubts(..) => unreachable!("no released call enables link checks"),
+    CurrentEffect::CheckData(_) | CurrentEffect::Doubts(..) | CurrentEffect::SlowPeers(_) => {
+        unreachable!("no released call enables link checks")
+    },
+    CurrentEffect::ProbeDisk => unreachable!("no released input reports a slow sync"),
     CurrentEffect::Send { to, message } => Self::Send { to, message: encode_liveness(message) },
     CurrentEffect::Alive { node, incarnation, ailing } => {
         Self::Alive { node, incarnation, ailing: encode_problems(ailing) }

@@ -89,6 +89,18 @@ impl Election {
         }
     }
 
+    /// Restarts the election timeout when a vote or a request for votes leaves after a slow sync.
+    pub(super) fn on_vote_sent(&mut self, now: Instant, message: &ElectionMessage) {
+        match message.kind {
+            MessageKind::RequestVote => self.timer.on_votes_requested(now, message.term),
+            MessageKind::RequestVoteResponse if !message.reject => {}
+            _ => return,
+        }
+        if self.leader().is_none() && self.timer.allow_for_disks(self.writes.last_sync, &self.timing()) {
+            self.node.raft.election_elapsed = 0;
+        }
+    }
+
     /// The number of ticks without a commander after which this node campaigns, or forgets the commander if it is a learner. A sole voter
     /// does not wait.
     pub(super) fn timeout_ticks(&self) -> u64 {

@@ -1,10 +1,11 @@
 //! The commander's duties: heartbeats, the quorum check, proposals, membership changes, snapshot retries and leadership transfer.
 //!
 //! The periodic duties run once per heartbeat interval, a fifth of the failure timeout. A commander that has had no response from a
-//! majority for a failure timeout steps down, since it may have been replaced. One whose disk takes longer than that for a write
-//! transfers leadership, since it could not commit repairs or promotions in time.
+//! majority for a failure timeout steps down, since it may have been replaced. One whose disk takes longer than that for a write,
+//! and far longer than a majority of the others, transfers leadership, since it could not apply repairs or promotions in time.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft::{ProgressState, SnapshotStatus};
 
@@ -12,7 +13,7 @@ use super::membership::{self, NodeStatus, Step, View};
 use super::read_index::ReadIndexRounds;
 use super::{Effect, Election, Proposed, convert};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::election::MembershipChange;
+use keyval_messages::election::{MembershipChange, MessageKind};
 use keyval_messages::events::EventKind;
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Command, MemberState, Role, VoterPreference};
@@ -24,12 +25,19 @@ const MAX_CAUGHT_UP_LAG: u64 = 16;
 /// For how many failure timeouts the stopping nodes must stay the same before any loses its vote.
 const STOP_SETTLING_TIMEOUTS: u32 = 2;
 
+/// A commander hands over if its disk takes this many times as long as the others need for a commit.
+const SLOWER_DISK_FACTOR: u32 = 4;
+
 /// The state that this node keeps while it is the leader of one term.
 pub(super) struct LeaderState {
     /// The term that this state belongs to.
     pub term: u64,
-    /// When each node last responded in this term.
-    pub last_response: BTreeMap<NodeId, Instant>,
+    /// When each node last responded in this term, which it does whatever the state of its disk.
+    last_heard: BTreeMap<NodeId, Instant>,
+    /// When each node last acknowledged entries, or responded with the whole log on its disk.
+    last_response: BTreeMap<NodeId, Instant>,
+    /// The number of a journal write whose entries the others have committed first, and how long they took.
+    overtaken: Option<(u64, Duration)>,
     /// When each snapshot in flight was sent. raft-rs does not detect a lost snapshot, so these time out here.
     pub snapshots: BTreeMap<NodeId, Instant>,
     /// The pending requests to confirm leadership with a quorum (ReadIndex).
@@ -70,13 +78,19 @@ impl LeaderState {
     fn is_reachable(&self, node: NodeId, now: Instant, timing: &Timing) -> bool {
         self.last_response.get(&node).is_some_and(|last_response| now.since(*last_response) <= timing.failure_timeout)
     }
+
+    fn is_heard(&self, node: NodeId, now: Instant, timing: &Timing) -> bool {
+        self.last_heard.get(&node).is_some_and(|last_heard| now.since(*last_heard) <= timing.failure_timeout)
+    }
 }
 
 impl Election {
     pub(super) fn begin_leadership(&mut self, now: Instant) {
         self.leader_state = Some(LeaderState {
             term: self.node.raft.term,
+            last_heard: BTreeMap::new(),
             last_response: BTreeMap::new(),
+            overtaken: None,
             snapshots: BTreeMap::new(),
             rounds: ReadIndexRounds::after(self.last_round),
             proposals: BTreeMap::new(),
@@ -170,7 +184,24 @@ impl Election {
         }
     }
 
-    /// Updates `last_response` to list exactly the current voters and learners. A new member counts as having just responded.
+    /// Records a follower's message of this term.
+    pub(super) fn note_response(&mut self, now: Instant, from: NodeId, kind: MessageKind) {
+        let Some(leader_state) = &mut self.leader_state else { return };
+        let raft = &self.node.raft;
+        let keeps_up = match kind {
+            MessageKind::AppendResponse => true,
+            MessageKind::HeartbeatResponse => {
+                raft.prs().get(from.0).is_none_or(|progress| progress.matched >= raft.raft_log.last_index())
+            }
+            _ => return,
+        };
+        leader_state.last_heard.insert(from, now);
+        if keeps_up {
+            leader_state.last_response.insert(from, now);
+        }
+    }
+
+    /// Updates the times of responses to list exactly the current voters and learners. A new member counts as having just responded.
     fn track_members(&mut self, now: Instant) {
         let seats = self.node.store().seats();
         let members: Vec<NodeId> = [&seats.voters, &seats.outgoing, &seats.learners, &seats.learners_next]
@@ -179,19 +210,19 @@ impl Election {
             .copied()
             .collect();
         let Some(leader_state) = &mut self.leader_state else { return };
-        leader_state.last_response.retain(|node, _| members.contains(node));
-        for node in members {
-            leader_state.last_response.entry(node).or_insert(now);
+        for times in [&mut leader_state.last_heard, &mut leader_state.last_response] {
+            times.retain(|node, _| members.contains(node));
+            for node in &members {
+                times.entry(*node).or_insert(now);
+            }
         }
     }
 
     fn has_quorum_contact(&self, now: Instant, timing: &Timing) -> bool {
         let Some(leader_state) = &self.leader_state else { return false };
         let of = |voters: &[NodeId]| {
-            let reachable = voters
-                .iter()
-                .filter(|node| **node == self.me() || leader_state.is_reachable(**node, now, timing))
-                .count();
+            let reachable =
+                voters.iter().filter(|node| **node == self.me() || leader_state.is_heard(**node, now, timing)).count();
             voters.is_empty() || reachable >= membership::majority(voters.len())
         };
         let seats = self.storage().seats();
@@ -204,7 +235,7 @@ impl Election {
         let me = self.config.me;
         for node in leader_state.last_response.keys().copied().filter(|node| *node != me) {
             if let Some(progress) = self.node.raft.mut_prs().get_mut(node.0) {
-                progress.recent_active = leader_state.is_reachable(node, now, timing);
+                progress.recent_active = leader_state.is_heard(node, now, timing);
             }
         }
         let waiting = |node: &NodeId| {
@@ -237,8 +268,16 @@ impl Election {
     }
 
     fn on_slow_disk(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
-        let busy = self.leader_state.as_ref().is_none_or(|leader_state| leader_state.transfer.is_some());
-        if busy || !self.writes.is_slow(now, timing) {
+        let Some(leader_state) = &mut self.leader_state else { return };
+        let committed = self.node.raft.raft_log.committed;
+        let Some(write) = self.writes.oldest_append().filter(|write| write.last_index <= Some(committed)) else {
+            return;
+        };
+        let waited = now.since(write.requested);
+        leader_state.overtaken.take_if(|(number, _)| *number != write.number);
+        let (_, others) = *leader_state.overtaken.get_or_insert((write.number, waited));
+        // If all disks are slow, another election would only add to the delay.
+        if leader_state.transfer.is_some() || waited <= timing.failure_timeout.max(others * SLOWER_DISK_FACTOR) {
             return;
         }
         if let Ok(to) = self.successor(now, timing, None) {

@@ -488,8 +488,11 @@ impl Election {
                 return;
             }
         }
-        let is_response = matches!(message.kind, MessageKind::AppendResponse | MessageKind::HeartbeatResponse);
+        let kind = message.kind;
         let of_this_term = message.term.0 == self.node.raft.term;
+        if kind == MessageKind::RequestVoteResponse {
+            self.timer.on_vote_response(now, message.term);
+        }
         let is_vote_request = self.prepare_vote(from, &message);
         let message = convert::message_in(from, self.me(), message);
         if let Err(error) = self.node.raft.step(message) {
@@ -498,8 +501,8 @@ impl Election {
         if is_vote_request {
             self.reset_priority();
         }
-        if let Some(leader_state) = self.leader_state.as_mut().filter(|_| is_response && of_this_term) {
-            leader_state.last_response.insert(from, now);
+        if of_this_term {
+            self.note_response(now, from, kind);
         }
     }
 

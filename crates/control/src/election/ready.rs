@@ -1,7 +1,8 @@
 //! Processes the `Ready` batches of raft-rs in a safe order: persist, then send, then apply.
 //!
 //! The entries and the hard state of a batch go to disk as one [`JournalWrite`]. Messages that depend on them wait in [`PendingWrites`] until
-//! `Persisted` arrives. A follower's messages always wait. A leader's may be sent at once, because its own entries count towards a commit
+//! `Persisted` arrives. A follower's messages wait, except for its heartbeat responses in a durable term: they promise nothing, and a
+//! leader would resign without them (guard H8). A leader's messages may be sent at once, because its own entries count towards a commit
 //! only when they are durable. They do wait for its term to be durable: raft-rs elects a sole voter without waiting for the disk, and a
 //! node that lost its term in a crash would lead the same term twice.
 //!
@@ -12,6 +13,7 @@
 //! time, and would fail its own assertions.
 
 use std::mem;
+use std::time::Duration;
 
 use raft::eraftpb as lib;
 
@@ -24,7 +26,7 @@ use keyval_messages::events::EventKind;
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::Applied;
 use keyval_messages::ownership::Command;
-use keyval_types::{Instant, NodeId, Term, Timing};
+use keyval_types::{Instant, NodeId, Term};
 
 /// Once this many messages wait for one disk write, the heartbeat responses among them are dropped.
 const MAX_HELD_MESSAGES: usize = 64;
@@ -36,8 +38,10 @@ pub(super) struct PendingWrites {
     requested: u64,
     /// The number of the newest journal write that is durable.
     durable: u64,
-    /// The number and the request time of each unfinished write, oldest first.
-    in_flight: Vec<(u64, Instant)>,
+    /// The unfinished writes, oldest first.
+    in_flight: Vec<UnfinishedWrite>,
+    /// How long the last finished write has taken.
+    pub last_sync: Duration,
     /// The messages and `Ready` batches that wait for a write.
     held: Vec<Held>,
     /// The number of the write that makes `newest_term` durable.
@@ -54,6 +58,15 @@ pub(super) struct PendingWrites {
     commit_due: Option<Instant>,
     /// The results of proposals. They are reported only after the state that they produced has been published.
     outcomes: Vec<(u64, Proposed)>,
+}
+
+/// A journal write that is not durable yet.
+#[derive(Clone, Copy)]
+pub(super) struct UnfinishedWrite {
+    pub number: u64,
+    pub requested: Instant,
+    /// The index of its last log entry, if it has any.
+    pub last_index: Option<u64>,
 }
 
 /// Work that is released once the write numbered `after` is durable.
@@ -82,19 +95,20 @@ impl PendingWrites {
         self.durable >= self.term_write
     }
 
-    /// Whether the oldest unfinished write has taken longer than the failure timeout.
-    pub(super) fn is_slow(&self, now: Instant, timing: &Timing) -> bool {
-        self.in_flight.first().is_some_and(|(_, requested)| now.since(*requested) > timing.failure_timeout)
+    /// The oldest unfinished write that has log entries.
+    pub(super) fn oldest_append(&self) -> Option<UnfinishedWrite> {
+        self.in_flight.iter().find(|write| write.last_index.is_some()).copied()
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.commit_due
     }
 
-    /// Registers a new write of the hard state. The caller adds entries or a snapshot, and emits it.
-    fn write(&mut self, now: Instant, hard: lib::HardState) -> JournalWrite {
+    /// Registers a new write of the hard state and these entries. The caller may add a snapshot, and emits it.
+    fn write(&mut self, now: Instant, hard: lib::HardState, entries: &[lib::Entry]) -> JournalWrite {
         self.requested += 1;
-        self.in_flight.push((self.requested, now));
+        let last_index = entries.last().map(|entry| entry.index);
+        self.in_flight.push(UnfinishedWrite { number: self.requested, requested: now, last_index });
         if hard.term != self.newest_term {
             self.newest_term = hard.term;
             self.term_write = self.requested;
@@ -105,14 +119,14 @@ impl PendingWrites {
             number: self.requested,
             hard: Some(convert::hard_out(&hard)),
             snapshot: None,
-            entries: Vec::new(),
+            entries: entries.iter().map(convert::entry_out).collect(),
         }
     }
 
     /// Registers a journal write that replaces the whole Raft log, and drops the unsent messages that refer to the old log.
     pub(super) fn write_replacement(&mut self, now: Instant, hard: lib::HardState) -> JournalWrite {
         self.held.clear();
-        self.write(now, hard)
+        self.write(now, hard, &[])
     }
 
     /// Holds messages until all requested writes are durable. Old heartbeat responses are dropped if they pile up behind a slow write.
@@ -131,9 +145,12 @@ impl PendingWrites {
     }
 
     /// Marks all writes up to `number` as durable, and returns the work that waited for them.
-    fn release(&mut self, number: u64) -> Vec<Held> {
+    fn release(&mut self, now: Instant, number: u64) -> Vec<Held> {
         self.durable = self.durable.max(number.min(self.requested));
-        self.in_flight.retain(|(in_flight, _)| *in_flight > number);
+        if let Some(write) = self.in_flight.iter().rfind(|write| write.number <= number) {
+            self.last_sync = now.since(write.requested);
+        }
+        self.in_flight.retain(|write| write.number > number);
         if self.term_is_durable() {
             self.durable_term = self.newest_term;
         }
@@ -165,8 +182,7 @@ impl Election {
         let snapshot = (!ready.snapshot().is_empty()).then(|| convert::snapshot_out(ready.snapshot()));
         if ready.must_sync() {
             let hard = self.node.raft.hard_state();
-            let mut save = self.writes.write(now, hard);
-            save.entries = entries.iter().map(convert::entry_out).collect();
+            let mut save = self.writes.write(now, hard, &entries);
             save.snapshot = snapshot.clone();
             effects.push(Effect::Persist(save));
         }
@@ -190,7 +206,14 @@ impl Election {
         after_sync: Vec<lib::Message>,
         effects: &mut Vec<Effect>,
     ) {
-        let (early, after_sync) = split_planted_early(after_sync);
+        let may_confirm = self.writes.term_is_durable() && !planted::is(Bug::HeartbeatsAwaitDisk);
+        let is_waiting = self.writes.durable < self.writes.requested;
+        let (early, after_sync) = after_sync.into_iter().partition(|message| match message.get_msg_type() {
+            lib::MessageType::MsgHeartbeatResponse => may_confirm && is_waiting,
+            lib::MessageType::MsgRequestVoteResponse => planted::is(Bug::VoteUnsynced),
+            lib::MessageType::MsgAppendResponse => planted::is(Bug::RecordsUnsynced),
+            _ => false,
+        });
         self.send_messages(now, early, effects);
         if self.writes.term_is_durable() {
             self.send_messages(now, immediate, effects);
@@ -208,7 +231,7 @@ impl Election {
 
     /// Releases the work that waited for the writes up to `number`.
     pub(super) fn on_persisted(&mut self, now: Instant, number: u64, effects: &mut Vec<Effect>) {
-        for held in self.writes.release(number) {
+        for held in self.writes.release(now, number) {
             if let Some(ready) = held.ready {
                 self.node.on_persist_ready(ready);
             }
@@ -227,6 +250,7 @@ impl Election {
             if let Some(leader_state) = self.leader_state.as_mut().filter(|_| message.kind == MessageKind::Snapshot) {
                 leader_state.snapshots.insert(to, now);
             }
+            self.on_vote_sent(now, &message);
             effects.push(Effect::Send { to, message });
         }
     }
@@ -366,24 +390,14 @@ impl Election {
     fn persist_deferred(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let hard = self.node.raft.hard_state();
         if let Some(snapshot) = self.node.mut_store().compact() {
-            let mut save = self.writes.write(now, hard);
+            let mut save = self.writes.write(now, hard, &[]);
             save.snapshot = Some(snapshot);
             effects.push(Effect::Persist(save));
         } else if self.writes.commit_due.is_some_and(|due| now >= due) {
-            let save = self.writes.write(now, hard);
+            let save = self.writes.write(now, hard, &[]);
             effects.push(Effect::Persist(save));
         } else if hard.commit > self.writes.written_commit && self.writes.commit_due.is_none() {
             self.writes.commit_due = Some(now + self.timing().failure_timeout);
         }
     }
-}
-
-/// Splits the messages that must wait for the disk into those that a bug injected by the simulator sends too early, and the rest.
-fn split_planted_early(held: Vec<lib::Message>) -> (Vec<lib::Message>, Vec<lib::Message>) {
-    let wrong = match () {
-        () if planted::is(Bug::VoteUnsynced) => lib::MessageType::MsgRequestVoteResponse,
-        () if planted::is(Bug::RecordsUnsynced) => lib::MessageType::MsgAppendResponse,
-        () => return (Vec::new(), held),
-    };
-    held.into_iter().partition(|message| message.get_msg_type() == wrong)
 }

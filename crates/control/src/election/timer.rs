@@ -3,19 +3,21 @@
 //! raft-rs draws its timeout from the process's global random source, which would make simulations irreproducible. So its timer is set
 //! never to fire, and this seeded one replaces it. The first timeout is 1 to 1.5 failure timeouts, and shorter for a node that reaches
 //! more of its peers. A failed election is retried sooner, since there is no leader to disrupt. The retry comes at a random instant in a
-//! window that doubles with each failure, which breaks ties and gives slow disks time.
+//! window that doubles with each failure, which breaks ties. A vote needs a sync at the candidate and another at the voter, so on slow
+//! disks both also wait for a multiple of the sync time that they have measured (guard H8 in docs/internals/protocol.md).
 //!
 //! Of two candidates with equal logs, the better connected one is preferred: a node refuses its vote to a candidate that reaches fewer
 //! nodes than it does, and then campaigns soon itself. After a few failed elections it drops this preference, which must never leave the
 //! mesh without a commander.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use keyval_types::{NodeId, Timing};
+use keyval_types::{Instant, NodeId, Term, Timing};
 
 /// The number of raft-rs ticks in one failure timeout.
 pub(super) const TICKS: u64 = 1_000;
@@ -28,6 +30,8 @@ const FIRST_WINDOW: u64 = TICKS / 2;
 const LAST_WINDOW: u64 = TICKS * 4;
 /// A candidate that failed to win waits at least this many ticks before it campaigns again.
 const MIN_RETRY_DELAY: u64 = TICKS / 4;
+/// A sync extends the timeout if it takes this many ticks. The upper bound keeps one that has hung from stopping the elections.
+const SLOW_SYNC: RangeInclusive<u64> = TICKS / 10..=TICKS * 20;
 
 /// The election timer. Its random timeouts come from a seed, so that simulations are reproducible.
 pub(super) struct ElectionTimer {
@@ -36,21 +40,54 @@ pub(super) struct ElectionTimer {
     attempts: u32,
     /// The current election timeout, in ticks.
     timeout_ticks: u64,
+    /// The ticks that slow disks add to the timeout of the current election.
+    allowance: u64,
+    /// The term and the time of this node's last request for votes, since it last had a commander.
+    votes_requested: Option<(Term, Instant)>,
+    /// How long the latest response to that request has taken, which includes the voter's sync.
+    vote_delay: Duration,
     /// The reachable roster members. Empty until the failure detector (`heartbeat`) first reports them.
     reachable: BTreeSet<NodeId>,
 }
 
 impl ElectionTimer {
     pub(super) fn new(seed: u64) -> Self {
-        let mut timer =
-            Self { rng: ChaCha8Rng::seed_from_u64(seed), attempts: 0, timeout_ticks: 0, reachable: BTreeSet::new() };
+        let mut timer = Self {
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            attempts: 0,
+            timeout_ticks: 0,
+            allowance: 0,
+            votes_requested: None,
+            vote_delay: Duration::ZERO,
+            reachable: BTreeSet::new(),
+        };
         timer.draw_timeout(1);
         timer
     }
 
     /// The number of ticks without contact with a commander after which this node campaigns.
     pub(super) fn timeout_ticks(&self) -> u64 {
-        self.timeout_ticks
+        self.timeout_ticks + self.allowance
+    }
+
+    pub(super) fn on_votes_requested(&mut self, now: Instant, term: Term) {
+        self.votes_requested = Some((term, now));
+    }
+
+    /// Measures a voter's delay, also if the election has timed out meanwhile.
+    pub(super) fn on_vote_response(&mut self, now: Instant, term: Term) {
+        if let Some((_, requested)) = self.votes_requested.filter(|(requested_in, _)| *requested_in == term) {
+            self.vote_delay = now.since(requested);
+        }
+    }
+
+    /// Extends the current election's timeout if this node's disk or a voter's is slow. Returns whether it has.
+    pub(super) fn allow_for_disks(&mut self, own_sync: Duration, timing: &Timing) -> bool {
+        let sync = ticks(own_sync.max(self.vote_delay), timing).min(*SLOW_SYNC.end());
+        let is_slow = SLOW_SYNC.contains(&sync);
+        // A voter may have to finish another write first.
+        self.allowance = if is_slow { self.rng.gen_range(2 * sync..=3 * sync) } else { 0 };
+        is_slow
     }
 
     pub(super) fn set_reachable(&mut self, reachable: BTreeSet<NodeId>) {
@@ -63,6 +100,9 @@ impl ElectionTimer {
 
     /// Resets the backoff, because a commander is known.
     pub(super) fn on_leader_contact(&mut self, roster_size: usize) {
+        self.allowance = 0;
+        self.votes_requested = None;
+        self.vote_delay = Duration::ZERO;
         if self.attempts > 0 {
             self.attempts = 0;
             self.draw_timeout(roster_size);
@@ -72,6 +112,7 @@ impl ElectionTimer {
     /// Counts an election that this node has started, and draws the random timeout after which it retries.
     pub(super) fn on_campaign(&mut self, roster_size: usize) {
         self.attempts += 1;
+        self.allowance = 0;
         self.draw_timeout(roster_size);
     }
 

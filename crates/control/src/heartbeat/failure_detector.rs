@@ -29,6 +29,9 @@ const RECONNECT_TIME: (u32, Duration) = (6, Duration::from_secs(3));
 /// because disks are slow at times.
 const MAX_LAG_TIMEOUTS: u32 = 10;
 
+/// A node that reports a slow disk may lag for this many syncs more. It is slow, not stuck.
+const MAX_LAG_SYNCS: u32 = 4;
+
 /// Each time a node again stalls in applying the Raft log, it must keep up for twice as long before it is trusted. This bounds the
 /// number of doublings.
 const MAX_RELAPSES: u32 = 6;
@@ -227,7 +230,7 @@ impl Heartbeat {
 
     /// The commander's own problems. It has no broken links, because it suspects a silent peer instead.
     pub(super) fn own_problems(&self) -> Vec<HealthProblem> {
-        self.health_problems.iter().cloned().chain(self.poor_link_problems()).collect()
+        self.health_problems.iter().cloned().chain(self.poor_link_problems()).chain(self.disk_problem()).collect()
     }
 
     pub(super) fn on_link_broken(&mut self, now: Instant, about: NodeId, effects: &mut Vec<Effect>) {
@@ -297,7 +300,8 @@ impl Heartbeat {
         match message {
             LivenessMessage::Beacon(heartbeat) => {
                 suspicion.deaf = known && heartbeat.hears <= 1;
-                let max_lag = dictionary.settings.timing.failure_timeout * MAX_LAG_TIMEOUTS;
+                let sync = heartbeat.ailing.iter().find_map(HealthProblem::sync_time).unwrap_or_default();
+                let max_lag = dictionary.settings.timing.failure_timeout * MAX_LAG_TIMEOUTS + sync * MAX_LAG_SYNCS;
                 suspicion.track_lag(now, heartbeat.version, dictionary.version, max_lag);
             }
             // A node that receives nothing can still send these, so they do not clear `deaf`.

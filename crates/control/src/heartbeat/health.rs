@@ -1,7 +1,7 @@
 //! Spreads health problems, so that an operator sees a full disk whichever node is asked.
 //!
 //! Each node lists its own problems in its heartbeats. The commander receives heartbeats from all nodes, and relays their problems in
-//! its own. Only a failed archive or a bad link causes ranges to move (see `ownership`).
+//! its own. Only a failed archive, a slow disk or a bad link causes ranges to move (see `ownership`).
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use keyval_types::{Instant, NodeId};
 /// The commander relays the problems of at most this many nodes. If a shared database fails, every node has a problem.
 const MAX_RELAYED: usize = 8;
 
-/// The current health problems of all nodes. Those of this node are `own`, and its broken links.
+/// The current health problems of all nodes. Those of this node are `own`, and those of its links and its disk.
 pub fn all_problems(
     heartbeat: &Heartbeat,
     own: &[HealthProblem],
     now: Instant,
 ) -> BTreeMap<NodeId, Vec<HealthProblem>> {
     let mut all = heartbeat.peer_problems(now);
-    all.insert(heartbeat.me, [own, &heartbeat.link_problems(now)].concat());
+    all.insert(heartbeat.me, [own, &heartbeat.measured_problems(now)].concat());
     all
 }
 

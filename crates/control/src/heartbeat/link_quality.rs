@@ -12,7 +12,8 @@
 //! as a health problem. Neither says which end is at fault: `poor_links` decides that from the
 //! reports of all nodes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_faults::planted::{self, Bug};
@@ -112,6 +113,11 @@ impl LinkQuality {
         self.lacks_data = false;
     }
 
+    /// What has been wrong with the link for long enough to be reported.
+    fn symptom(&self) -> Option<LinkSymptom> {
+        self.failing.verdict.or(self.slowness.verdict)
+    }
+
     fn add_probe(&mut self, now: Instant, id: u64) {
         if self.unanswered.len() == MAX_UNANSWERED {
             self.unanswered.pop_front();
@@ -151,6 +157,8 @@ pub(super) struct LinkChecks {
     overloaded_until: Instant,
     /// The peers whose links were in doubt at the last check.
     pub doubts: Vec<NodeId>,
+    /// The peers last reported in [`Effect::SlowPeers`].
+    slow_peers: Arc<BTreeSet<NodeId>>,
 }
 
 impl Heartbeat {
@@ -165,7 +173,7 @@ impl Heartbeat {
     /// The health problems that name this node's poor links.
     pub(super) fn poor_link_problems(&self) -> impl Iterator<Item = HealthProblem> {
         self.peers.iter().filter(|(node, _)| self.is_watched(**node)).filter_map(|(node, peer)| {
-            let symptom = peer.link.failing.verdict.or(peer.link.slowness.verdict)?;
+            let symptom = peer.link.symptom()?;
             let is_running = self.connected.contains(node) || self.is_listed_as_up(*node);
             is_running.then(|| HealthProblem::PoorLink(self.name(*node), symptom))
         })
@@ -216,7 +224,13 @@ impl Heartbeat {
                 effects.extend(is_overloaded.then(|| send(node, LivenessMessage::Overloaded)));
             }
         }
-        self.link_checks.as_mut().expect("checked above").doubts = doubts;
+        let checks = self.link_checks.as_mut().expect("checked above");
+        checks.doubts = doubts;
+        let slow_peers = watched.iter().copied().filter(|node| self.peers[node].link.symptom().is_some()).collect();
+        if *checks.slow_peers != slow_peers {
+            checks.slow_peers = Arc::new(slow_peers);
+            effects.push(Effect::SlowPeers(Arc::clone(&checks.slow_peers)));
+        }
         effects.push(Effect::CheckData(watched));
     }
 

@@ -20,15 +20,16 @@ const PROBE_AFTER_INTERVALS: u32 = 2;
 const BROKEN_AFTER_TIMEOUTS: u32 = 2;
 
 impl Heartbeat {
-    /// The health problems that name this node's broken and poor links.
-    pub(super) fn link_problems(&self, now: Instant) -> Vec<HealthProblem> {
+    /// The health problems that name this node's broken and poor links, and its slow disk.
+    pub(super) fn measured_problems(&self, now: Instant) -> Vec<HealthProblem> {
         let Some(timing) = self.timing() else { return Vec::new() };
         let limit = timing.failure_timeout * BROKEN_AFTER_TIMEOUTS;
         let broken = self.peers.iter().filter(|(_, peer)| {
             let is_lasting = peer.link_down_since.is_some_and(|since| now.since(since) >= limit);
             peer.contact == Contact::Lost && is_lasting && now >= peer.reconnecting_until
         });
-        broken.map(|(node, _)| HealthProblem::BrokenLink(self.name(*node))).chain(self.poor_link_problems()).collect()
+        let broken = broken.map(|(node, _)| HealthProblem::BrokenLink(self.name(*node)));
+        broken.chain(self.poor_link_problems()).chain(self.disk_problem()).collect()
     }
 
     /// The peers whose links are in doubt.

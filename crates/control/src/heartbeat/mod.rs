@@ -8,7 +8,7 @@
 //! A node that stops receiving a neighbour's heartbeats reports that to the commander. The commander probes the node, and declares it
 //! suspect if the probe goes unanswered (`failure_detector`). `ownership` decides what happens to its ranges, and `election`
 //! decides who the commander is. All nodes also probe each other, to detect a link that is broken (`links`) or that carries no work
-//! (`link_quality`).
+//! (`link_quality`). Each node also measures its own disk (`disk`).
 //!
 //! - Every committed dictionary is *adopted* here before the stores see it, together with the promises that this node has made. So no
 //!   grant contradicts a dictionary that was adopted before it.
@@ -22,6 +22,7 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use self::disk::DiskMonitor;
 use self::grantor::{Grantor, LeaseRequest, promise_length};
 use self::lease_holder::LeaseHolder;
 use self::link_quality::LinkChecks;
@@ -40,6 +41,7 @@ use keyval_types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
 mod clocks;
 mod contact;
+mod disk;
 mod failure_detector;
 mod forecast;
 mod grantor;
@@ -56,6 +58,8 @@ mod tests;
 mod topology;
 
 pub use clocks::{Clocks, describe_skew};
+#[doc(hidden)]
+pub use disk::slow_sync_time;
 pub(crate) use failure_detector::reconnect_time;
 pub use health::all_problems;
 
@@ -167,6 +171,13 @@ pub enum Input {
         /// Whether a worker of this node is behind with its work.
         is_overloaded: bool,
     },
+    /// A sync of the journal or the archive has taken, or is taking, longer than [`slow_sync_time`].
+    SlowSync {
+        /// Whether clients' writes wait for syncs on this node's disk.
+        writes_wait: bool,
+    },
+    /// The answer to [`Effect::ProbeDisk`]: how long the sync has taken.
+    DiskProbed(Duration),
 }
 
 /// What the `Heartbeat` state machine asks its actor to do.
@@ -248,6 +259,10 @@ pub enum Effect {
     CheckData(Vec<NodeId>),
     /// Tell the `ownership` state machine which links of a node are in doubt. Sent by the commander when that changes.
     Doubts(NodeId, Vec<NodeId>),
+    /// Sync one block on the disk of the data directory, and answer with [`Input::DiskProbed`].
+    ProbeDisk,
+    /// To all stores: the peers whose links are slow or unusable. Sent when that changes.
+    SlowPeers(Arc<BTreeSet<NodeId>>),
     /// Record an event for operators.
     Note(Event),
 }
@@ -280,6 +295,7 @@ pub struct Heartbeat {
     health_problems: Vec<HealthProblem>,
     /// Present if this node measures its links.
     link_checks: Option<LinkChecks>,
+    disk: DiskMonitor,
     /// On the commander: its own problems and doubts, as `ownership` has last been told them.
     announced: (Vec<HealthProblem>, Vec<NodeId>),
     /// Bytes that this node has streamed to joining replicas.
@@ -336,6 +352,8 @@ impl Machine for Heartbeat {
             Input::Moves { done, left } => self.on_moves(now, done, left, effects),
             Input::Forecast(forecast) => self.on_forecast(self.me, forecast, effects),
             Input::DataChecked { silent, is_overloaded } => self.on_data_checked(now, &silent, is_overloaded),
+            Input::SlowSync { writes_wait } => self.disk.on_slow_sync(writes_wait, effects),
+            Input::DiskProbed(took) => self.disk.on_probed(now, took, &self.timing().unwrap_or_default()),
         }
     }
 
@@ -378,6 +396,7 @@ impl Heartbeat {
             commander_hint: None,
             health_problems: Vec::new(),
             link_checks: None,
+            disk: DiskMonitor::default(),
             announced: (Vec::new(), Vec::new()),
             streamed: 0,
             indexed: None,
@@ -421,6 +440,7 @@ impl Heartbeat {
         self.review_contact(now, timing);
         self.watch_links(now, &pace, effects);
         self.check_links(now, timing, effects);
+        self.disk.on_timer(now, effects);
         if !sites::fires(Site::NoBeacon) {
             let targets = self.targets.clone();
             self.send_heartbeats(now, &targets, effects);
@@ -448,7 +468,7 @@ impl Heartbeat {
             version: published.dictionary.version,
             ask: self.lease_holder.new_request(now, &published.dictionary.settings.timing),
             hears: u16::try_from(self.connected.len()).unwrap_or(u16::MAX),
-            ailing: [self.health_problems.clone(), self.link_problems(now)].concat(),
+            ailing: [self.health_problems.clone(), self.measured_problems(now)].concat(),
             streamed: self.streamed,
             progress: self.progress.filter(|_| self.commander_since.is_some()),
             filled: self.memory.level(),

@@ -13,8 +13,8 @@ use super::detector::{Reading, UPDATE_INTERVAL_MS};
 use super::report::{IncidentStatus, State};
 
 /// These problems leave the mesh well, but its backups or its mirror incomplete, or a node slow.
-const ALARMING_NOTES: [&str; 5] =
-    ["backup-failed", "backup-log-behind", "backup-log-gap", "mirror-behind", "link-slow"];
+const ALARMING_NOTES: [&str; 6] =
+    ["backup-failed", "backup-log-behind", "backup-log-gap", "mirror-behind", "link-slow", "disk-slow"];
 
 /// These problems follow from the failure or the restart of a node, which has an incident of its own.
 const NODE_PROBLEMS: [&str; 13] = [

@@ -16,26 +16,31 @@ use crate::poor_links::{Link, PoorLinks, is_usable, link};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Avoidance {
     unusable: BTreeSet<Link>,
-    /// The unusable links and the slow ones.
+    /// The unusable links, the slow ones, and those that have failed lately.
     poor: BTreeSet<Link>,
     /// The nodes that should head no range.
     unreliable: BTreeSet<NodeId>,
 }
 
 impl Avoidance {
-    /// The links of a node that is at fault are left out, so that it does not push the heads off the
-    /// nodes at their other ends.
-    pub fn new(links: &PoorLinks, unreliable: BTreeSet<NodeId>) -> Self {
-        let mut avoidance = Self { unreliable, ..Self::default() };
-        for ((one, other), symptom) in links.iter().filter(|_| links.has_sound_majority()) {
-            let is_excused = |node| if is_usable(symptom) { links.is_slow(node) } else { links.is_isolated(node) };
-            if is_excused(one) || is_excused(other) {
-                continue;
-            }
-            avoidance.poor.insert((one, other));
-            avoidance.unusable.extend((!is_usable(symptom)).then_some((one, other)));
+    /// The links `on_probation` are avoided like slow ones.
+    pub fn new(links: &PoorLinks, on_probation: BTreeSet<Link>, unreliable: BTreeSet<NodeId>) -> Self {
+        let mut avoidance = Self { unusable: BTreeSet::new(), poor: on_probation, unreliable };
+        for (link, is_usable) in Self::poor_links(links) {
+            avoidance.poor.insert(link);
+            avoidance.unusable.extend((!is_usable).then_some(link));
         }
         avoidance
+    }
+
+    /// The links to avoid, each with whether it is usable. Those of a node that is at fault are left
+    /// out, so that it does not push the heads off the nodes at their other ends.
+    pub fn poor_links(links: &PoorLinks) -> impl Iterator<Item = (Link, bool)> {
+        let all = links.iter().filter(|_| links.has_sound_majority());
+        all.map(|(link, symptom)| (link, is_usable(symptom))).filter(|((one, other), is_usable)| {
+            let is_excused = |node| if *is_usable { links.is_slow(node) } else { links.is_isolated(node) };
+            !is_excused(*one) && !is_excused(*other)
+        })
     }
 
     /// Whether some nodes cannot reach this one.

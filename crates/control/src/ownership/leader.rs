@@ -12,9 +12,10 @@ use crate::dictionary::Dictionary;
 use crate::election::{Proposed, Published};
 use crate::groups::GroupChange;
 use crate::placement::Drone;
+use crate::poor_links::Link;
 use crate::spread::has_drones_to_spread_over;
 use keyval_messages::node::Proposal;
-use keyval_messages::ownership::{Chain, Command, MemberState, OwnershipMessage, SetChain};
+use keyval_messages::ownership::{Chain, Command, OwnershipMessage, SetChain};
 use keyval_types::{Incarnation, Instant, NodeId, RangeId, ShardId, Term};
 
 use super::Effect;
@@ -67,7 +68,9 @@ pub(super) struct LeaderState {
     /// Which nodes are reachable and healthy.
     pub liveness: Liveness,
     /// Which nodes have failed lately.
-    pub probations: Probations,
+    pub probations: Probations<NodeId>,
+    /// Which links have failed lately, between nodes that were well.
+    pub link_probations: Probations<Link>,
     /// Whether another voter should command.
     leadership: Leadership,
     /// What replicas have reported about their ranges.
@@ -149,6 +152,7 @@ impl LeaderState {
             term,
             liveness: Liveness::new(me),
             probations: Probations::default(),
+            link_probations: Probations::default(),
             leadership: Leadership::default(),
             reports: ReplicaReports::default(),
             requests: PendingRequests::default(),
@@ -229,8 +233,10 @@ impl LeaderState {
             slot.time_out(now, timing.voter_timeout(), beat);
         }
         self.liveness.on_roster(now, dictionary);
-        self.liveness.review_links(dictionary);
-        self.review_probations(now, dictionary);
+        self.liveness.review_problems(now, dictionary);
+        if self.review_probations(now, dictionary) | self.review_link_probations(now, dictionary) {
+            self.settled = false;
+        }
         let successor = self.leadership.successor(now, self.me, published, &self.liveness);
         effects.extend(successor.map(|to| Effect::StepDown { to: Some(to) }));
         let is_idle = self.nodes.is_idle() && dictionary.version >= self.nodes.wait_for;
@@ -250,20 +256,6 @@ impl LeaderState {
             self.review_ranges(now, dictionary, last_id, effects);
         }
         self.forecaster.publish(dictionary, self.waits.full_drones(), effects);
-    }
-
-    /// Counts each node's failures. A planned restart is none, and neither is a slow first start.
-    fn review_probations(&mut self, now: Instant, dictionary: &Dictionary) {
-        self.probations.retain(|node| dictionary.roster.contains_key(&node));
-        for member in dictionary.roster.values().filter(|member| member.standing != MemberState::Joining) {
-            let node = &member.node;
-            let is_down = self.liveness.suspicion(node.id, node.incarnation).is_some();
-            let is_planned = self.restarting.contains(node.id) || dictionary.is_stopping(node.id);
-            let is_failing = (is_down || self.liveness.links().is_isolated(node.id)) && !is_planned;
-            if self.probations.update(now, (node.id, node.incarnation), is_failing, &dictionary.settings.timing) {
-                self.settled = false;
-            }
-        }
     }
 
     fn review_roster(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
@@ -441,8 +433,20 @@ impl LeaderState {
         eligible: &'a [Drone],
         healthy: &'a [(NodeId, Incarnation)],
     ) -> StepContext<'a> {
-        let Self { liveness, reports, regrouper, target, room, restarting, .. } = self;
-        StepContext { now, dictionary, liveness, reports, regrouper, target, room, restarting, eligible, healthy }
+        let Self { liveness, probations, reports, regrouper, target, room, restarting, .. } = self;
+        StepContext {
+            now,
+            dictionary,
+            liveness,
+            probations,
+            reports,
+            regrouper,
+            target,
+            room,
+            restarting,
+            eligible,
+            healthy,
+        }
     }
 
     fn gather(&mut self, now: Instant, dictionary: &Dictionary, allowed: AllowedRegroups) -> PendingSteps {

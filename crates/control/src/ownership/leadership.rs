@@ -75,7 +75,7 @@ impl Leadership {
         let dictionary = &published.dictionary;
         let drawbacks = |node: NodeId| {
             let others = dictionary.roster.keys().filter(|other| **other != node && !self.absent.contains_key(other));
-            (others.filter(|other| liveness.is_doubted(node, **other)).count(), liveness.links().is_slow(node))
+            (others.filter(|other| liveness.is_doubted(node, **other)).count(), liveness.is_slow(node))
         };
         let own = drawbacks(me);
         if own == (0, false) {

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use crate::dictionary::Dictionary;
 use crate::log_entry::evidence::ISOLATED;
-use crate::poor_links::PoorLinks;
+use crate::poor_links::{Link, PoorLinks};
 use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, Member, MemberState, Replica, Role};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
 use super::reports::NodeIncarnation;
+use super::slow_disks::SlowDisks;
 
 /// For how many failure timeouts two nodes that were partitioned are kept out of a common chain. Each failed attempt blocks the
 /// ranges involved for about two failure timeouts.
@@ -33,8 +34,10 @@ pub(super) struct Liveness {
     unhealthy: BTreeMap<NodeId, Unhealthy>,
     /// The problems in each node's last heartbeat.
     problems: BTreeMap<NodeId, Vec<HealthProblem>>,
-    /// What those mean for the links, as of the last [`Liveness::review_links`].
+    /// What those mean for the links, as of the last [`Liveness::review_problems`].
     links: PoorLinks,
+    /// What they mean for the disks.
+    disks: SlowDisks,
     /// For each node, the peers whose links to it were in doubt at its last heartbeat.
     doubts: BTreeMap<NodeId, Vec<NodeId>>,
     /// For the nodes that report it, the newest dictionary version whose replicas each has indexed.
@@ -89,6 +92,7 @@ impl Liveness {
             unhealthy: BTreeMap::new(),
             problems: BTreeMap::new(),
             links: PoorLinks::default(),
+            disks: SlowDisks::default(),
             doubts: BTreeMap::new(),
             indexed: BTreeMap::new(),
         }
@@ -165,11 +169,31 @@ impl Liveness {
         }
     }
 
-    /// Derives the bad links between reachable nodes from their reports.
-    pub fn review_links(&mut self, dictionary: &Dictionary) {
+    /// Derives the bad links and the slow disks of reachable nodes from their reports.
+    pub fn review_problems(&mut self, now: Instant, dictionary: &Dictionary) {
         let nodes = dictionary.roster.values().map(|member| &member.node);
         let running = nodes.filter(|node| self.is_reachable(dictionary, node.id, node.incarnation));
         self.links = PoorLinks::new(dictionary, &self.problems, running.map(|node| node.id).collect());
+
+        let drones = dictionary.drones().map(|member| &member.node);
+        let drones = drones.filter(|node| self.is_reachable(dictionary, node.id, node.incarnation));
+        let reports: Vec<_> =
+            drones.map(|node| (node.id, self.problems.get(&node.id).map(Vec::as_slice).unwrap_or_default())).collect();
+        self.disks.review(now, &reports, &dictionary.settings.timing);
+    }
+
+    pub fn disks(&self) -> &SlowDisks {
+        &self.disks
+    }
+
+    /// Whether a node's links or its disk are far slower than those of the others.
+    pub fn is_slow(&self, node: NodeId) -> bool {
+        self.links.is_slow(node) || self.disks.is_slow(node)
+    }
+
+    /// The pairs of nodes that are partitioned from each other now.
+    pub fn partitions(&self, now: Instant, timing: &Timing) -> impl Iterator<Item = Link> {
+        self.partitions.keys().copied().filter(move |(one, other)| self.are_partitioned(now, *one, *other, timing))
     }
 
     pub fn links(&self) -> &PoorLinks {
@@ -298,7 +322,9 @@ impl Liveness {
     /// The incarnations that are reachable and can archive, in order. Empty while any two nodes may not reach each other.
     pub fn healthy(&self, dictionary: &Dictionary) -> Vec<(NodeId, Incarnation)> {
         let incarnations = dictionary.roster.values().map(|member| (member.node.id, member.node.incarnation));
-        let incarnations = incarnations.filter(|(node, incarnation)| !self.has_failed_archive(*node, *incarnation));
+        let incarnations = incarnations.filter(|(node, incarnation)| {
+            !self.has_failed_archive(*node, *incarnation) && !self.disks.blocks_writes(*node)
+        });
         let are_links_sound = self.partitions.is_empty() && self.links.iter().next().is_none();
         incarnations
             .filter(|(node, incarnation)| are_links_sound && self.is_reachable(dictionary, *node, *incarnation))

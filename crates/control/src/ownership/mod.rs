@@ -67,6 +67,7 @@ mod scripts;
 mod settings;
 mod settled;
 mod shard_messages;
+mod slow_disks;
 mod steps;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -274,6 +275,7 @@ impl Ownership {
                 leader.requests.peer_key = self.peer_key;
                 leader.requests.linger = self.linger;
                 leader.probations = Probations::new(self.max_probation);
+                leader.link_probations = Probations::new(self.max_probation);
                 leader.forecaster = Forecaster::new(now, self.load_reports);
                 leader.regroups = self.shards.workers.is_some();
                 self.announce_at = now;

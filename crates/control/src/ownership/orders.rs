@@ -100,6 +100,7 @@ impl Ownership {
                     leader.reports.forget_park_timeouts();
                     leader.liveness.forget_partitions();
                     leader.probations.retain(|_| false);
+                    leader.link_probations.retain(|_| false);
                 }
                 let result = leader.preview(now, &published.dictionary, None);
                 leader.requests.reply(requester, result);

@@ -166,9 +166,13 @@ impl LeaderState {
         let links = self.liveness.links();
         // A node that heads follow is close to their clients, however far it is from the other nodes.
         let is_followed = |node: NodeId| dictionary.affinities().values().any(|affinity| affinity.node == node);
-        let is_unreliable =
-            |node: &NodeId| self.probations.is_waiting(now, *node) || links.is_slow(*node) && !is_followed(*node);
-        Avoidance::new(links, dictionary.roster.keys().copied().filter(is_unreliable).collect())
+        let is_unreliable = |node: &NodeId| {
+            self.probations.is_waiting(now, *node)
+                || self.liveness.disks().is_slow(*node)
+                || links.is_slow(*node) && !is_followed(*node)
+        };
+        let unreliable = dictionary.roster.keys().copied().filter(is_unreliable).collect();
+        Avoidance::new(links, self.link_probations.distrusted().collect(), unreliable)
     }
 
     /// The drones eligible to hold ranges: the reachable ones, and absent ones that may return soon. Draining drones and `leaver` are
@@ -199,7 +203,7 @@ impl LeaderState {
         let eligible = if staying.is_empty() { leaving } else { staying };
         let drone = |it: &Member| Drone { node: it.node.id, weight: it.weight(), zone: it.zone().to_owned() };
         let mut drones: Vec<Drone> = eligible.into_iter().map(drone).collect();
-        let is_unwanted = |node: NodeId| self.liveness.links().is_slow(node) || self.probations.has_relapsed(node);
+        let is_unwanted = |node: NodeId| self.liveness.is_slow(node) || self.probations.has_relapsed(node);
         let is_present = |node: NodeId| {
             self.liveness.can_take_ranges(dictionary, &dictionary.roster[&node]) && !self.restarting.contains(node)
         };

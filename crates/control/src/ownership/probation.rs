@@ -1,14 +1,24 @@
-//! Makes a node that has failed wait before it heads ranges again, longer after each failure (guard
-//! H4 in docs/internals/protocol.md).
+//! Makes a node or a link that has failed wait before it is relied on again, longer after each
+//! failure (guard H4 in docs/internals/protocol.md).
 //!
-//! The node becomes a replica again at once, because a missing copy is the greater risk. But a
-//! replica that stalls blocks writes too. So a node that fails again during its wait is replaced by
-//! other drones, if there are enough. Nothing here is replicated: a new commander counts afresh.
+//! A node becomes a replica again at once, because a missing copy is the greater risk, and waits
+//! only to head ranges. But a replica that stalls blocks writes too. So a node that fails again
+//! during its wait is replaced by other drones, if there are enough. A failed or slow disk counts as
+//! a failure of its node. A link is avoided like a slow one during its wait.
+//!
+//! Nothing here is replicated: a new commander counts afresh.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use keyval_messages::ownership::MemberState;
 use keyval_types::{Incarnation, Instant, NodeId, Timing};
+
+use super::avoidance::Avoidance;
+use super::leader::LeaderState;
+use crate::dictionary::Dictionary;
+use crate::heartbeat::reconnect_time;
+use crate::poor_links::Link;
 
 /// The wait after a first failure in failure timeouts, and its growth with each further one.
 const FIRST_WAIT_TIMEOUTS: u32 = 10;
@@ -18,18 +28,27 @@ const GROWTH: u32 = 3;
 /// this long after its wait.
 pub(super) const MAX_WAIT_TIMEOUTS: u32 = 1_200;
 
-/// The nodes that have failed lately.
+/// A node that has relapsed this often in a row is no longer caught up before a full copy. Each
+/// catch-up restarts the copy that replaces it, which would otherwise never end.
+const CHRONIC_RELAPSES: u32 = 5;
+
+/// A node that was away for longer has probably missed more writes than a backlog holds.
+const MAX_SHORT_ABSENCE: Duration = Duration::from_secs(60);
+
+/// The nodes or the links that have failed lately.
 #[derive(Debug)]
-pub(super) struct Probations {
+pub(super) struct Probations<Subject> {
     max_wait_timeouts: u32,
-    records: BTreeMap<NodeId, Record>,
+    records: BTreeMap<Subject, Record>,
 }
 
 #[derive(Debug)]
 struct Record {
     failures: u32,
-    /// Whether the last failure began during the wait after the one before.
-    is_relapse: bool,
+    /// How many failures in a row have begun during the wait after the one before.
+    relapses: u32,
+    /// When the last failure began.
+    failed_at: Instant,
     state: State,
 }
 
@@ -40,30 +59,30 @@ enum State {
     WellSince(Instant),
 }
 
-impl Default for Probations {
+impl<Subject: Copy + Ord> Default for Probations<Subject> {
     fn default() -> Self {
         Self::new(MAX_WAIT_TIMEOUTS)
     }
 }
 
-impl Probations {
+impl<Subject: Copy + Ord> Probations<Subject> {
     pub fn new(max_wait_timeouts: u32) -> Self {
         Self { max_wait_timeouts, records: BTreeMap::new() }
     }
 
-    /// Takes a node's current condition. Returns whether its wait has begun or ended.
+    /// Takes a subject's current condition. Returns whether it has failed, or its wait has begun or ended.
     pub fn update(
         &mut self,
         now: Instant,
-        (node, incarnation): (NodeId, Incarnation),
+        (subject, incarnation): (Subject, Incarnation),
         is_failing: bool,
         timing: &Timing,
     ) -> bool {
         let longest = timing.failure_timeout * self.max_wait_timeouts;
-        let Some(record) = self.records.get_mut(&node) else {
-            let first = Record { failures: 1, is_relapse: false, state: State::Failing(incarnation) };
-            self.records.extend(is_failing.then_some((node, first)));
-            return false;
+        let Some(record) = self.records.get_mut(&subject) else {
+            let first = Record { failures: 1, relapses: 0, failed_at: now, state: State::Failing(incarnation) };
+            self.records.extend(is_failing.then_some((subject, first)));
+            return is_failing;
         };
         let before = record.state;
         match before {
@@ -75,17 +94,19 @@ impl Probations {
             }
             State::WaitingUntil(_) | State::WellSince(_) if is_failing => {
                 record.failures += 1;
-                record.is_relapse = matches!(before, State::WaitingUntil(until) if now < until);
+                let is_relapse = matches!(before, State::WaitingUntil(until) if now < until);
+                record.relapses = if is_relapse { record.relapses + 1 } else { 0 };
+                record.failed_at = now;
                 record.state = State::Failing(incarnation);
             }
             State::WaitingUntil(until) if now >= until => {
-                record.is_relapse = false;
+                record.relapses = 0;
                 record.state = State::WellSince(now);
             }
             // The failure timeout has been lowered.
             State::WaitingUntil(until) if until > now + longest => record.state = State::WaitingUntil(now + longest),
             State::WellSince(since) if now.since(since) >= longest => {
-                self.records.remove(&node);
+                self.records.remove(&subject);
                 return false;
             }
             State::WaitingUntil(_) | State::WellSince(_) => {}
@@ -93,20 +114,84 @@ impl Probations {
         record.state != before
     }
 
-    /// Whether a node is back, but should head no range yet.
-    pub fn is_waiting(&self, now: Instant, node: NodeId) -> bool {
-        let record = self.records.get(&node);
+    /// Whether a subject is well again, but should not be relied on yet.
+    pub fn is_waiting(&self, now: Instant, subject: Subject) -> bool {
+        let record = self.records.get(&subject);
         record.is_some_and(|record| matches!(record.state, State::WaitingUntil(until) if now < until))
     }
 
     /// Whether a node keeps failing, so that it should hold no range either.
-    pub fn has_relapsed(&self, node: NodeId) -> bool {
-        self.records.get(&node).is_some_and(|record| record.is_relapse)
+    pub fn has_relapsed(&self, subject: Subject) -> bool {
+        self.records.get(&subject).is_some_and(|record| record.relapses > 0)
     }
 
-    /// Forgets the failures of the nodes for which `is_kept` is false.
-    pub fn retain(&mut self, is_kept: impl Fn(NodeId) -> bool) {
-        self.records.retain(|node, _| is_kept(*node));
+    /// Whether a node fails so often that its copies are not worth catching up.
+    pub fn is_chronic(&self, subject: Subject) -> bool {
+        self.records.get(&subject).is_some_and(|record| record.relapses >= CHRONIC_RELAPSES)
+    }
+
+    /// Whether a node's last failure began so recently that it can probably catch up.
+    pub fn has_failed_lately(&self, now: Instant, subject: Subject) -> bool {
+        self.records.get(&subject).is_some_and(|record| now.since(record.failed_at) < MAX_SHORT_ABSENCE)
+    }
+
+    /// The subjects that are failing or waiting.
+    pub fn distrusted(&self) -> impl Iterator<Item = Subject> {
+        let records = self.records.iter().filter(|(_, record)| !matches!(record.state, State::WellSince(_)));
+        records.map(|(subject, _)| *subject)
+    }
+
+    /// Forgets the failures of the subjects for which `is_kept` is false.
+    pub fn retain(&mut self, is_kept: impl Fn(Subject) -> bool) {
+        self.records.retain(|subject, _| is_kept(*subject));
+    }
+}
+
+impl LeaderState {
+    /// Counts each node's failures. A planned restart is none, and neither is a slow first start.
+    /// Returns whether the plan may have to change.
+    pub(super) fn review_probations(&mut self, now: Instant, dictionary: &Dictionary) -> bool {
+        self.probations.retain(|node| dictionary.roster.contains_key(&node));
+        let mut has_changed = false;
+        for member in dictionary.roster.values().filter(|member| member.standing != MemberState::Joining) {
+            let node = &member.node;
+            let liveness = &self.liveness;
+            let is_down =
+                liveness.suspicion(node.id, node.incarnation).is_some() || liveness.links().is_isolated(node.id);
+            let has_bad_disk =
+                liveness.has_failed_archive(node.id, node.incarnation) || liveness.disks().is_slow(node.id);
+            let is_planned = self.restarting.contains(node.id) || dictionary.is_stopping(node.id);
+            let is_failing = (is_down || has_bad_disk) && !is_planned;
+            has_changed |=
+                self.probations.update(now, (node.id, node.incarnation), is_failing, &dictionary.settings.timing);
+        }
+        has_changed
+    }
+
+    /// Counts the failures of links. Those of a node that is at fault itself are forgotten, so that
+    /// it does not keep heads off the nodes at their other ends.
+    pub(super) fn review_link_probations(&mut self, now: Instant, dictionary: &Dictionary) -> bool {
+        let timing = &dictionary.settings.timing;
+        let liveness = &self.liveness;
+        let is_sound = |node: NodeId| {
+            // The links of a node that was away recover one by one.
+            let has_reconnected = |member| liveness.alive_for(now, member) >= reconnect_time(timing);
+            dictionary.member(node).is_some_and(has_reconnected) && !liveness.links().is_slow(node)
+        };
+        let is_to_blame = |(one, other): Link| is_sound(one) && is_sound(other);
+        let failing: BTreeSet<Link> = Avoidance::poor_links(liveness.links())
+            .map(|(link, _)| link)
+            .chain(liveness.partitions(now, timing))
+            .collect();
+        let known = self.link_probations.records.len();
+        self.link_probations.retain(is_to_blame);
+        let mut has_changed = self.link_probations.records.len() < known;
+        let mut links: BTreeSet<Link> = self.link_probations.records.keys().copied().collect();
+        links.extend(failing.iter().copied().filter(|link| is_to_blame(*link)));
+        for link in links {
+            has_changed |= self.link_probations.update(now, (link, Incarnation(0)), failing.contains(&link), timing);
+        }
+        has_changed
     }
 }
 
@@ -123,7 +208,7 @@ mod tests {
 
     /// Fails the node at `second` as one incarnation, and returns it as another a second later.
     /// Returns its wait in seconds, and whether it has relapsed.
-    fn fail(probations: &mut Probations, second: u64, failed: u64, returned: u64) -> (usize, bool) {
+    fn fail(probations: &mut Probations<NodeId>, second: u64, failed: u64, returned: u64) -> (usize, bool) {
         let at = |second| Instant(0) + Duration::from_secs(second);
         let timing = Timing::default();
         probations.update(at(second), (NODE, Incarnation(failed)), true, &timing);

@@ -20,13 +20,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::batch::Verdict;
 use keyval_engine::commands::cross_range::{
     Copies, Executed, Failure, Finished, ParticipantReply, Results, may_escape,
 };
-use keyval_engine::commands::errors;
 use keyval_engine::commands::signal::{is_try_again, is_unavailable, is_uncertain};
+use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, Ending, Report};
@@ -94,6 +95,11 @@ impl Member {
             troubled: Duration::ZERO,
             is_cancelled: false,
         }
+    }
+
+    /// Whether this is a blocking command: a try for a blocked client, or a direct pop that was diverted.
+    fn is_pop(&self) -> bool {
+        Call::new(Args(&arg_list(&self.request.words))).is_some_and(Call::may_block)
     }
 }
 
@@ -472,10 +478,14 @@ impl Transaction {
 
     /// Takes a head's verdict, or the router's error, for the commit of the current attempt.
     pub fn on_answer(&mut self, step: CommitStep, answer: Answer, links: &mut Links) {
+        let mut patience = PATIENCE_PARKS * links.park();
+        if matches!(answer, Err(_) | Ok(Verdict::Pending)) && self.members.iter().any(Member::is_pop) {
+            patience = patience.max(POP_PATIENCE);
+        }
         let Some(Attempt { phase: Phase::Committing(commit), .. }) = &mut self.attempt else {
             unreachable!("only a commit gets verdicts");
         };
-        match commit.on_answer(step, answer, PATIENCE_PARKS * links.park(), links) {
+        match commit.on_answer(step, answer, patience, links) {
             CommitProgress::Waiting => {}
             CommitProgress::InDoubt => self.wait(links),
             CommitProgress::Committed => self.finish_commit(links),

@@ -32,6 +32,7 @@
 //!   docs/internals/protocol.md). A read may be resent unless it could then see a later write.
 //! - A command that is still parked after `client.park` is refused with an error that clients retry.
 //!   A write that may have been applied gets `UNCERTAIN` instead (`refusals`).
+//! - A blocking pop that may have taken an element is tried for 30 s, because giving up loses that element.
 //! - A command that waits for a live transaction does not time out. Each time its head says so, it
 //!   gets `client.park` again.
 //! - A session's raw commands for one shard keep their order, and so do its requests for one range.
@@ -377,7 +378,8 @@ impl Router {
             requests.into_iter().map(|request| Entry::new(RangeRequest { session, ..request })).collect();
         resending::choose_numbered(&mut commands);
         let forwards = passes_on || commands.iter().any(|entry| entry.numbering.is_in_doubt());
-        let (deadline, failed) = (now + self.config.park, BTreeMap::new());
+        let pop_deadline = retried.as_ref().and_then(|retried| retried.list.pop_deadline());
+        let deadline = (now + self.config.park).max(pop_deadline.unwrap_or_default());
         self.batches.insert(
             batch,
             SubmittedCommands {
@@ -390,7 +392,7 @@ impl Router {
                 commands,
                 unanswered,
                 hold: None,
-                failed,
+                failed: BTreeMap::new(),
                 retried,
             },
         );

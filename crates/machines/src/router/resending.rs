@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::errors;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
@@ -133,9 +134,9 @@ impl Router {
         let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
         batch.forwards = true;
         let earlier = batch.commands[command.index as usize].numbering.loss.replace(loss);
-        // A coordinator's try for a blocked client gets as long as a transaction to learn its outcome.
+        // A coordinator's only numbered commands are its tries for blocked clients.
         if earlier.is_none() && batch.session & OWN_SESSION != 0 {
-            batch.deadline = batch.deadline + 3 * self.config.park;
+            batch.deadline = batch.deadline.max(now + POP_PATIENCE);
         }
         self.park(now, command, ParkReason::Lost, effects);
     }

@@ -1,5 +1,6 @@
 //! The configuration, inputs and effects of the store's state machine.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,6 +107,8 @@ pub enum Input {
     Handoff(Box<Handoff>),
     /// The nodes at their memory limit, with their usage in thousandths of it, from the heartbeat state machine.
     Full(Arc<FullNodes>),
+    /// The peers whose links to this node are slow or unusable, from the heartbeat state machine.
+    SlowPeers(Arc<BTreeSet<NodeId>>),
     /// Asks this store to confirm that it serves these ranges, before the commander removes another replica of them (guard G19).
     Vouch {
         /// Identifies the request. `Effect::Vouched` repeats it.

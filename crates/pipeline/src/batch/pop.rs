@@ -1,7 +1,8 @@
 //! A blocking command that has popped directly, and waits for replication. It is the last of its batch.
 //!
-//! If its head is replaced meanwhile, it is sent again like any write. Should the pop be lost, the
-//! next head may have nothing to take. The client must not see that null, so the command starts over.
+//! If its head is replaced meanwhile, or cannot confirm the pop in time, the router sends it again
+//! like any write, but for up to 30 s. Should the pop be lost, the next head may have nothing to
+//! take. The client must not see that null, so the command starts over.
 
 use bytes::Bytes;
 use keyval_machines::router::raw::{RawCommands, RawReply};

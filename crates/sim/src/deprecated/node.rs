@@ -90,6 +90,7 @@ impl From<Output> for Out {
             Output::Send(to, message) => Self::Send(to, legacy::encode(message)),
             Output::SendBack(to, message) => Self::SendBack(to, legacy::encode(message)),
             Output::Persist(first) => Self::Persist(first),
+            Output::ProbeDisk => unreachable!("no released input reports a slow sync"),
             Output::Archive(first, second, third) => Self::Archive(first, second, third),
             Output::Recall(first, second) => Self::Recall(first, second),
             Output::Salvage(first, second) => Self::Salvage(first, second),

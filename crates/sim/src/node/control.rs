@@ -109,6 +109,8 @@ impl Node {
             heartbeat::Effect::Doubts(node, peers) => {
                 self.post(NodeInput::Ownership(ownership::Input::Doubts(node, peers)));
             }
+            heartbeat::Effect::ProbeDisk => out.push(Output::ProbeDisk),
+            heartbeat::Effect::SlowPeers(peers) => self.send_to_stores(|| store::Input::SlowPeers(peers.clone())),
             heartbeat::Effect::Note(event) => self.observe(event, out),
         }
     }

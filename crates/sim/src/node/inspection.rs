@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use keyval_control::{heartbeat, service};
+use keyval_control::heartbeat;
+use keyval_control::service::{self, ServiceMonitor};
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::direct::MAX_REPLY_LOG_BYTES;
 use keyval_machines::store::{Handoff, Input, Limits, Progress, Store};
@@ -27,13 +28,18 @@ const MAX_STORE_BYTES: usize = 4 << 20;
 const EVICTION_SLACK_DIVISOR: usize = 32;
 
 impl Node {
-    /// Why `/health` would fail, if the node's own reads have shown `problem`.
-    pub(crate) fn health_obstacles(&self, now: Instant, problem: Option<HealthProblem>) -> Vec<String> {
-        let Some(published) = self.known().filter(|published| published.commander.is_some()) else {
-            return vec!["no commander is known".into()];
-        };
+    /// Why `/health` would fail, given what the node's own reads have shown.
+    pub(crate) fn health_obstacles(&self, now: Instant, monitor: &ServiceMonitor) -> Vec<String> {
+        let Some(published) = self.known() else { return vec!["joining".into()] };
+        let problem = monitor.problem(now, &published.dictionary.settings.timing);
         let problems = heartbeat::all_problems(&self.heartbeat, problem.as_slice(), now);
-        service::obstacles(published, self.me().0, &problems)
+        service::obstacles(published, self.me().0, monitor.is_serving(), &problems)
+    }
+
+    /// Whether this node reports its link to the named peer as slow or unusable.
+    pub(crate) fn reports_poor_link(&self, now: Instant, peer: &str) -> bool {
+        let own = heartbeat::all_problems(&self.heartbeat, &[], now).remove(&self.me().0).unwrap_or_default();
+        own.iter().any(|problem| matches!(problem, HealthProblem::PoorLink(name, _) if name == peer))
     }
 
     /// Describes the dictionary changes that this node is working on, and its stalled state machines, for failure reports.

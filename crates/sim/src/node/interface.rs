@@ -91,6 +91,8 @@ pub(crate) enum Output {
     SendBack(u64, NodeMessage),
     /// Writes to the Raft journal.
     Persist(JournalWrite),
+    /// Time a sync on the disk.
+    ProbeDisk,
     /// Writes to the archive: the worker, the number of the write, and its records.
     Archive(usize, u64, Vec<Record>),
     /// Loads these ranges from the node's archive for a worker's store.

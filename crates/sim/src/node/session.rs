@@ -20,6 +20,9 @@ use keyval_pipeline::{Context, Host, Observed, Ordering, Pipeline, Shards, Summa
 use keyval_resp::{self as resp, Limits, Parser, Protocol};
 use keyval_types::{Address, Database, Instant, RangeId};
 
+/// The reply to a blocking command that has not popped directly. Its client then drives the command's state machine.
+pub(crate) const MUST_BLOCK: &str = "BLOCK the command has taken nothing";
+
 /// The commands that a client sends at once on a new connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
@@ -70,6 +73,8 @@ pub(super) struct Session {
     pub client: ClientOptions,
     /// When a stale command is planned again.
     pub replan_at: Option<Instant>,
+    /// Whether the connection's last command was a direct pop that has been lost.
+    pub must_block: bool,
     state: ConnectionState,
     transaction: Transaction,
     parser: Parser,
@@ -93,6 +98,7 @@ impl Session {
             pipeline,
             client,
             replan_at: None,
+            must_block: false,
             state,
             transaction,
             parser,
@@ -147,6 +153,9 @@ impl Session {
             batch.finish_intercepted(self.client.protocol, reply);
             batch.write(&mut self.output, usize::MAX, |_| {});
         }
+        if self.pipeline.is_done() && std::mem::take(&mut self.must_block) {
+            self.reply(Reply::error(MUST_BLOCK));
+        }
         let mut replies = Vec::new();
         while let Some(reply) = resp::decode(&mut self.output).expect("a node writes valid replies") {
             replies.push((self.answered, reply));
@@ -174,6 +183,9 @@ impl Session {
         };
         if self.transaction.queues(spec) || matches!(spec.work, Work::Transaction(_)) {
             return self.on_transaction(spec, arguments, node);
+        }
+        if Call::new(Args(&arg_list(&arguments))).is_some_and(Call::may_block) {
+            return self.reply(Reply::error(MUST_BLOCK));
         }
         let (planner, protocol, seed) = (node.planner(), self.client.protocol, node.view.now.instant.0);
         if planner.may_become_stale(spec) {

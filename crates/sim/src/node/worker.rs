@@ -245,7 +245,7 @@ impl Node {
                 }
             }
             Step::Refused { .. } => {}
-            Step::Block(_) => unreachable!("no simulated pipeline has a blocking command"),
+            Step::Block(_) => session.must_block = true,
             Step::Replan(pause) => {
                 session.replan_at = Some(now.instant + pause);
                 self.workers[worker].check_by(now.instant + pause);

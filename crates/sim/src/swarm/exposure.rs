@@ -8,6 +8,7 @@ use keyval_types::Database;
 
 use super::Options;
 use super::plan::{Focus, Plan, Race};
+use super::sickness::Sickness;
 
 /// Whether the run of a seed is of the kind that is likely to expose a bug.
 pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
@@ -19,6 +20,7 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
     let has_shards = plan.spread.is_some();
     let starts_spread = plan.spread.is_none_or(|spread| spread == Spread::Always);
     let can_search = plan.has_searches && has_shards;
+    let has_episode = |sickness| plan.has_sick_nodes && plan.sicknesses.contains(&sickness);
     match bug {
         VoteUnsynced | RecordsUnsynced | CommanderUnsynced => true,
 
@@ -61,7 +63,12 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
 
         SearchSkipsIntents | DeletionNotIndexed | CopyNotIndexed | SearchSkipsBackfill => can_search,
         LinksUnjudged | CommanderStays => plan.has_sick_nodes,
-        HealthByCauses => plan.has_sick_nodes && plan.has_distant_node,
+        HealthByCauses => has_episode(Sickness::Distant),
+        HealthByFaults => has_episode(Sickness::SlowDisk),
+        HeartbeatsAwaitDisk => has_episode(Sickness::FailoverOnSlowDisks),
+        ReturnedIgnored => has_episode(Sickness::ShortStalls),
+        CopiesFromSick => has_episode(Sickness::Starved),
+        PopTimesOut => plan.has_job_queue && !starts_spread,
         SearchRepeatsMoved => can_search && plan.has_groups,
     }
 }

@@ -17,6 +17,7 @@ mod lost_replies;
 mod mesh;
 mod moves;
 mod nemesis;
+mod observer;
 mod operators;
 mod plan;
 mod pressure;
@@ -185,7 +186,9 @@ fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options
     }
     let only = options.faults.as_deref();
     if plan.has_sick_nodes && only.is_none_or(|only| only.contains(&Fault::OneWay)) {
-        sickness::run_episode(world, nemesis, plan.has_distant_node);
+        for sickness in plan.sicknesses {
+            sickness::run_episode(world, nemesis, sickness);
+        }
     }
     if plan.has_partial_faults {
         nemesis.add_partial_faults(only);

@@ -13,6 +13,7 @@ use keyval_types::Database;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use super::sickness::Sickness;
 use super::{Fault, Options, pick};
 
 /// A run with a shorter fault phase has only the basic clients, so that the seeds in `tests/regress` still reproduce their runs.
@@ -148,13 +149,20 @@ pub(super) struct Plan {
     pub(super) upgrades: bool,
     /// Whether some faults leave a node or a link half working.
     pub(super) has_partial_faults: bool,
-    /// Whether the run begins with an episode that checks progress during such faults.
+    /// Whether the run begins with episodes that check progress during such faults.
     pub(super) has_sick_nodes: bool,
-    /// Whether that episode delays all messages of its node beyond a lease. Heartbeats still
-    /// arrive then, so only the node's failing commands show that it is sick.
-    pub(super) has_distant_node: bool,
+    /// What is wrong in each of those episodes.
+    pub(super) sicknesses: [Sickness; 2],
     /// Whether each replica compresses its values at random.
     pub(super) compresses: bool,
+}
+
+/// The first episode harms messages. The second is one that takes time to be judged.
+fn sicknesses(seed: u64) -> [Sickness; 2] {
+    use Sickness::*;
+    let first = if one_in(5, seed ^ 0xD157) { Distant } else { Faulty };
+    let kinds = [ShortStalls, Starved, FlappingLink, SlowDisk, FailoverOnSlowDisks];
+    [first, *pick(&mut generator(seed ^ 0x51C2), &kinds)]
 }
 
 impl Plan {
@@ -188,7 +196,7 @@ impl Plan {
             // still meet their first faults while the mesh forms.
             has_sick_nodes: has_clients && !upgrades && has_room && !one_in(4, seed ^ 0x51C),
             compresses: one_in(2, seed ^ 0x25D),
-            has_distant_node: one_in(5, seed ^ 0xD157),
+            sicknesses: sicknesses(seed),
             focus: None,
             race: None,
             database,

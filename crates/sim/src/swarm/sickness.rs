@@ -1,46 +1,60 @@
-//! Faults that leave a node or a link half working, and the two rules that hold *while* they last:
+//! Faults that leave a node, a link or a disk half working.
 //!
-//! - `served_meanwhile`: if the other nodes can hold the copies, their clients succeed within ten
-//!   failure timeouts, whatever one node and its links do.
-//! - `honest_health`: a node on which all commands have failed for that long fails its health check.
-//!
-//! The rules are checked in an episode at the start of a run, from a balanced mesh, because a
-//! second fault may take the last sound copy. Later the same faults mix with all others.
+//! The rules of `observer` and `world::repairs` hold *while* such a fault lasts. They are checked in
+//! episodes at the start of a run, from a balanced mesh, because a second fault may take the last
+//! sound copy. Later the same faults mix with all others.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
-use keyval_control::service::{Outcomes, ServiceMonitor};
+use keyval_machines::store::Archiving;
 use keyval_messages::client::Reply;
 use keyval_messages::peer::Lane;
-use keyval_types::{Instant, RangeId};
+use keyval_types::RangeId;
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::lost_replies::AimedFault;
 use super::nemesis::{Nemesis, Undo};
+use super::observer::{Bounds, Observer, PATIENCE};
 use super::{Fault, recovery};
 use crate::clock::Time;
+use crate::disk::Health;
 use crate::network::{Host, between};
-use crate::world::{RequestOutcome, Requester, World};
+use crate::world::{RequestOutcome, World};
 
-/// The limit of both rules, and the length of an episode, in failure timeouts.
-const SERVED_WITHIN_TIMEOUTS: u32 = 10;
+/// The length of an episode in failure timeouts, besides the time that slow disks add to the rules' limits.
 const EPISODE_TIMEOUTS: u32 = 30;
 
-/// A node that has recovered may pass its health check for this many failure timeouts before a
-/// client succeeds, because the commands under way must end first.
-const RECOVERY_TIMEOUTS: u32 = 5;
+/// A node that is short of CPU, or a link that flaps, takes this long to be judged and avoided.
+const LONG_EPISODE_TIMEOUTS: u32 = 70;
 
-/// Each node has this many clients during an episode, which write one key each.
-const CLIENTS: usize = 6;
+/// A node stalls at most this often in [`Sickness::ShortStalls`]. After more, its copies are given up.
+const SHORT_STALLS: u32 = 4;
 
 /// The rules are checked this many times per failure timeout.
 const POLLS: u32 = 10;
 
-/// How long a client waits for a reply.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// What is wrong during an episode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sickness {
+    /// All messages of a node take longer than a lease. Heartbeats still arrive then, so only the
+    /// node's failing commands show that it is sick.
+    Distant,
+    /// A node stalls again and again, or some of its links are faulty.
+    Faulty,
+    /// A node stalls a few times, each just long enough to be dropped from its chains.
+    ShortStalls,
+    /// A node runs for a few percent of the time.
+    Starved,
+    /// One link is down for a third of the time.
+    FlappingLink,
+    /// One node's disk is slow.
+    SlowDisk,
+    /// The disks of all nodes are slow, or that of one survivor, and a node is killed.
+    FailoverOnSlowDisks,
+}
 
 pub(super) const PARTIAL_FAULTS: [AimedFault; 4] = [
     (Fault::OneWay, "slow link", |nemesis, world| nemesis.harm_links(world, PathFault::Slow)),
@@ -124,31 +138,30 @@ impl Nemesis {
 }
 
 /// Makes one node of a balanced mesh sick for a while, checks the rules meanwhile, and heals it.
-pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, is_distant: bool) {
+pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Sickness) {
     if !recovery::await_settled(world, nemesis) {
         return;
     }
     let Some((victim, others)) = draw_victim(world, &mut nemesis.random) else { return };
     let timeout = timeout(world);
-    let end = world.now() + timeout * EPISODE_TIMEOUTS;
-    if is_distant {
-        for other in world.hosts().filter(|host| *host != victim).collect::<Vec<_>>() {
-            let delay = between(&mut nemesis.random, (timeout / 2, timeout * 2));
-            world.slow_down(victim, other, delay);
-            world.slow_down(other, victim, delay);
+    let bounds = Bounds { timeout, sync: draw_sync_time(world, &mut nemesis.random, sickness) };
+    let is_long = matches!(sickness, Sickness::Starved | Sickness::FlappingLink | Sickness::SlowDisk);
+    let end =
+        world.now() + timeout * if is_long { LONG_EPISODE_TIMEOUTS } else { EPISODE_TIMEOUTS } + bounds.for_disks();
+    match sickness {
+        Sickness::Distant => nemesis.make_distant(world, victim),
+        Sickness::Faulty => nemesis.make_faulty(world, (victim, &others), end),
+        Sickness::ShortStalls => nemesis.stall_briefly(world, victim),
+        Sickness::Starved => {
+            world.sick.starved = world.places[victim.0].node.as_ref().map(|node| node.me().0);
+            nemesis.stall_until(world.now()..end, victim, (timeout / 2, timeout / 25));
         }
-    } else if nemesis.random.gen_ratio(1, 5) {
-        let (stall, pause) = draw_stall(world, &mut nemesis.random);
-        let mut at = world.now();
-        while at + stall < end {
-            nemesis.undo.extend([(at, Undo::Pause(victim)), (at + stall, Undo::Resume(victim))]);
-            at = at + stall + pause;
-        }
-    } else {
-        let common = PathFault::ALL.choose(&mut nemesis.random).copied().filter(|_| nemesis.random.gen_ratio(2, 3));
-        for other in others {
-            let fault = common.unwrap_or_else(|| *PathFault::ALL.choose(&mut nemesis.random).expect("there are four"));
-            fault.inject(world, &mut nemesis.random, victim, other);
+        Sickness::FlappingLink => nemesis.flap(world, (victim, others[0]), end),
+        Sickness::SlowDisk => world.places[victim.0].disk.health = Health::Slow(bounds.sync),
+        Sickness::FailoverOnSlowDisks => {
+            let slow = if nemesis.random.gen_ratio(1, 2) { world.hosts().collect() } else { vec![others[0]] };
+            slow.iter().for_each(|host| world.places[host.0].disk.health = Health::Slow(bounds.sync));
+            world.kill(victim, false);
         }
     }
     nemesis.count("sick node");
@@ -157,16 +170,21 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, is_distant: 
         let sound = dictionary.drones().filter(|member| world.host(&member.node.name) != Some(victim));
         dictionary.settings.factor >= 2 && sound.count() >= usize::from(dictionary.settings.factor)
     });
-    let mut observers: Vec<Observer> =
-        world.hosts().map(|host| Observer::new(world, host, &mut nemesis.random)).collect();
+    let running = world.hosts().filter(|host| world.places[host.0].node.is_some());
+    let mut observers: Vec<Observer> = running.map(|host| Observer::new(world, host, &mut nemesis.random)).collect();
+    for observer in observers.iter_mut().filter(|it| it.host == victim || others.contains(&it.host)) {
+        observer.has_faulty_link = matches!(sickness, Sickness::Faulty);
+    }
     while world.now() < end && world.checkers.violation().is_none() {
         for observer in &mut observers {
             observer.poll(world, timeout);
-            observer.check(world, timeout, can_hold_copies && observer.host != victim);
+            observer.check(world, bounds, can_hold_copies && observer.host != victim);
         }
         nemesis.wait(world, world.now() + timeout / POLLS);
     }
+    world.sick = Default::default();
     world.heal_all();
+    world.places.iter_mut().for_each(|place| place.disk.health = Health::Well);
     // The later workloads count the keys.
     if recovery::await_settled(world, nemesis) && recovery::can_write(world) {
         world.until_each(timeout / POLLS, PATIENCE, |world| observers.iter_mut().all(|it| it.is_idle(world)));
@@ -175,117 +193,72 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, is_distant: 
     }
 }
 
-/// The clients of one node, and the reads with which the node checks its own health.
-struct Observer {
-    host: Host,
-    clients: Vec<Writer>,
-    totals: Outcomes,
-    monitor: ServiceMonitor,
-    next_reads: Instant,
-    /// The ids and ranges of the monitor's unanswered reads.
-    reads: Vec<(u64, RangeId)>,
-    /// When the node last failed its health check, or did not run.
-    last_unhealthy: Time,
+/// The longest sync of an episode. Zero if no disk is slow.
+fn draw_sync_time(world: &World, random: &mut ChaCha8Rng, sickness: Sickness) -> Duration {
+    let timeout = timeout(world);
+    let writes_wait = world.places[0].spec.limits.archiving == Archiving::Through;
+    let most = match sickness {
+        Sickness::SlowDisk => timeout * 6,
+        // No mesh confirms a write in time if that waits for longer syncs on every disk.
+        Sickness::FailoverOnSlowDisks if writes_wait => timeout,
+        Sickness::FailoverOnSlowDisks => timeout * 4,
+        _ => return Duration::ZERO,
+    };
+    between(random, (timeout / 2, most))
 }
 
-/// A client that writes one key again and again.
-struct Writer {
-    key: String,
-    request: Option<u64>,
-    last_success: Time,
-    failures_in_a_row: u32,
-    last_outcome: Option<RequestOutcome>,
-}
-
-impl Observer {
-    fn new(world: &World, host: Host, random: &mut ChaCha8Rng) -> Self {
-        let now = world.clock(host).instant;
-        let writer = |_| Writer {
-            key: format!("sick:{}", random.r#gen::<u16>()),
-            request: None,
-            last_success: world.now(),
-            failures_in_a_row: 0,
-            last_outcome: None,
-        };
-        let clients = (0..CLIENTS).map(writer).collect();
-        Self {
-            host,
-            clients,
-            totals: Outcomes::default(),
-            monitor: ServiceMonitor::new(now),
-            next_reads: now,
-            reads: Vec::new(),
-            last_unhealthy: world.now(),
+impl Nemesis {
+    fn make_distant(&mut self, world: &mut World, victim: Host) {
+        let timeout = timeout(world);
+        for other in world.hosts().filter(|host| *host != victim).collect::<Vec<_>>() {
+            let delay = between(&mut self.random, (timeout / 2, timeout * 2));
+            world.slow_down(victim, other, delay);
+            world.slow_down(other, victim, delay);
         }
     }
 
-    /// Collects the outcomes that have arrived. Returns whether no write is left.
-    fn is_idle(&mut self, world: &mut World) -> bool {
-        for client in &mut self.clients {
-            let Some((at, outcome)) = client.request.and_then(|id| world.take_outcome(id)) else { continue };
-            if matches!(outcome, RequestOutcome::Reply(Reply::Simple(_))) {
-                client.last_success = at;
-                client.failures_in_a_row = 0;
-                self.totals.served += 1;
-            } else {
-                client.failures_in_a_row += 1;
-                self.totals.failed += 1;
+    fn make_faulty(&mut self, world: &mut World, (victim, others): (Host, &[Host]), end: Time) {
+        if self.random.gen_ratio(1, 5) {
+            let rhythm = draw_stall(world, &mut self.random);
+            return self.stall_until(world.now()..end, victim, rhythm);
+        }
+        let common = PathFault::ALL.choose(&mut self.random).copied().filter(|_| self.random.gen_ratio(2, 3));
+        for other in others {
+            let fault = common.unwrap_or_else(|| *PathFault::ALL.choose(&mut self.random).expect("there are four"));
+            fault.inject(world, &mut self.random, victim, *other);
+        }
+    }
+
+    /// Pauses a node again and again, each time for `stall`, and lets it run for `run` in between.
+    fn stall_until(&mut self, span: Range<Time>, victim: Host, (stall, run): (Duration, Duration)) {
+        let mut at = span.start;
+        while at + stall < span.end {
+            self.undo.extend([(at, Undo::Pause(victim)), (at + stall, Undo::Resume(victim))]);
+            at = at + stall + run;
+        }
+    }
+
+    fn stall_briefly(&mut self, world: &mut World, victim: Host) {
+        let timeout = timeout(world);
+        let stall = between(&mut self.random, (timeout * 3 / 2, timeout * 3));
+        let run = between(&mut self.random, (timeout * 2, timeout * 4));
+        let end = world.now() + (stall + run) * SHORT_STALLS;
+        self.stall_until(world.now()..end, victim, (stall, run));
+        // A sole replica is given up instead, and a node may take some timeouts to be heard again.
+        let settings = world.current_settings();
+        if settings.factor > 1 && stall + timeout * 2 < settings.repair_after {
+            world.sick.stalling = world.places[victim.0].node.as_ref().map(|node| node.me().0);
+        }
+    }
+
+    fn flap(&mut self, world: &World, (one, other): (Host, Host), end: Time) {
+        let down = between(&mut self.random, (timeout(world), timeout(world) * 4));
+        let mut at = world.now();
+        while at + down < end {
+            for (from, to) in [(one, other), (other, one)] {
+                self.undo.extend([(at, Undo::Cut(from, to)), (at + down, Undo::Heal(from, to))]);
             }
-            client.request = None;
-            client.last_outcome = Some(outcome);
-        }
-        self.clients.iter().all(|client| client.request.is_none())
-    }
-
-    fn poll(&mut self, world: &mut World, timeout: Duration) {
-        self.is_idle(world);
-        for client in &mut self.clients {
-            if client.request.is_none() && world.now().since(client.last_success) >= timeout / 2 {
-                let command = ["SET", &client.key, "value"].map(|word| Bytes::copy_from_slice(word.as_bytes()));
-                client.request = Some(world.send_command(self.host, command.into(), Requester::Story, PATIENCE));
-            }
-        }
-        let now = world.clock(self.host).instant;
-        self.reads.retain(|(id, range)| {
-            let Some((_, outcome)) = world.take_outcome(*id) else { return true };
-            self.monitor.on_read(now, *range, matches!(outcome, RequestOutcome::Reply(Reply::Array(_))));
-            false
-        });
-        let place = &world.places[self.host.0];
-        let known =
-            place.node.as_ref().and_then(|node| node.known()).filter(|_| place.runs() && now >= self.next_reads);
-        let Some(published) = known.cloned() else { return };
-        self.next_reads = now + timeout;
-        self.monitor.on_outcomes(now, self.totals, &published.dictionary.settings.timing);
-        for request in self.monitor.next_reads(&published.dictionary) {
-            let range = request.range();
-            self.reads.push((world.send_request(self.host, request, PATIENCE), range));
-        }
-    }
-
-    fn passes_health_check(&self, world: &World) -> bool {
-        let place = &world.places[self.host.0];
-        let clock = world.clock(self.host).instant;
-        let problem = self.monitor.problem(clock, &world.current_settings().timing);
-        place.runs() && place.node.as_ref().is_some_and(|node| node.health_obstacles(clock, problem).is_empty())
-    }
-
-    fn check(&mut self, world: &mut World, timeout: Duration, must_be_served: bool) {
-        let now = world.now();
-        if !self.passes_health_check(world) {
-            self.last_unhealthy = now;
-        }
-        let is_starved = |client: &&Writer| now.since(client.last_success) > timeout * SERVED_WITHIN_TIMEOUTS;
-        let Some(starved) = self.clients.iter().find(is_starved) else { return };
-        let name = &world.places[self.host.0].name;
-        let what = format!("no write of {} on {name} succeeds; the last got {:?}", starved.key, starved.last_outcome);
-        // A command that only waits has not failed yet, and one failure may be that of a failover.
-        let keeps_failing = |client: &Writer| is_starved(&client) && client.failures_in_a_row >= 2;
-        let serves_nobody = self.clients.iter().all(keeps_failing) && recovery::can_write(world);
-        if must_be_served {
-            world.checkers.violate(now, "served_meanwhile", what);
-        } else if serves_nobody && now.since(self.last_unhealthy) > timeout * RECOVERY_TIMEOUTS {
-            world.checkers.violate(now, "honest_health", format!("{what}, and yet the node passes its health check"));
+            at = at + down * 3;
         }
     }
 }

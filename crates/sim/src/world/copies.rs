@@ -34,6 +34,7 @@ impl World {
     pub(super) fn check_transfers(&mut self, from: Host, to: NodeId, message: &NodeMessage) {
         match message {
             NodeMessage::Chain(frame) => {
+                self.check_sound_source(from, to, frame);
                 if let Some((checker, what)) = self.find_copy_violation(from, to, frame) {
                     self.checkers.violate(self.queue.now(), checker, what);
                 }

@@ -79,6 +79,7 @@ impl World {
                 Output::Send(to, message) => self.send(host, to, message),
                 Output::SendBack(connection, message) => self.send_back(connection, message),
                 Output::Persist(save) => self.on_persist(host, save),
+                Output::ProbeDisk => self.probe_disk(host),
                 Output::Archive(worker, number, records) => self.on_archive(host, worker, number, records),
                 Output::Recall(worker, ranges) => self.on_load(host, worker, &ranges),
                 Output::Salvage(worker, lookups) => self.on_shared_load(host, worker, lookups),
@@ -150,6 +151,9 @@ impl World {
                 }
                 None => self.seamless(dictionary, range, known, chain),
             }
+            if let Some(known) = known.filter(|known| known.epoch < chain.epoch) {
+                self.check_catch_up_first(dictionary, range, known, chain);
+            }
             if known.is_none_or(|known| known.epoch < chain.epoch) {
                 let copies = &self.replicas(range);
                 self.checkers.observe(self.queue.now(), &Fact::Agreed { range, dictionary, copies });
@@ -200,6 +204,7 @@ impl World {
     /// Counts a restart of a range (a new generation) as lossless if it was recovered from an archive that has all acknowledged writes.
     fn seamless(&mut self, dictionary: &Dictionary, range: RangeId, known: Option<&Arc<Chain>>, chain: &Chain) {
         let is_next = known.is_some_and(|known| known.generation.next() == chain.generation);
+        self.job_queue.restarts += u64::from(known.is_some_and(|known| known.generation != chain.generation));
         let writes_through = self.places.iter().all(|place| place.spec.limits.archiving == Archiving::Through);
         let is_shared = self.places.iter().all(|place| place.spec.limits.shared);
         // A shared archive is always complete. A local one is complete only if its node was among the last to serve.

@@ -41,6 +41,10 @@ pub(super) enum Event {
     Synced(Host, u64),
     /// A sync of the archive completes.
     Archived(Host, u64),
+    /// A process notices that a sync is slow.
+    SlowSync(Host, u64),
+    /// A probe of the disk completes, after this time.
+    DiskProbed(Host, u64, Duration),
     /// A range has been loaded from the archive for a worker.
     Loaded(Host, u64, usize, RangeId),
     /// A worker's lookups in the shared archive complete.
@@ -98,6 +102,8 @@ impl Event {
             Self::Wake(host, ..)
             | Self::Synced(host, _)
             | Self::Archived(host, _)
+            | Self::SlowSync(host, _)
+            | Self::DiskProbed(host, ..)
             | Self::Loaded(host, ..)
             | Self::SharedLoaded(host, ..)
             | Self::JoinAnswered(host, ..)
@@ -191,6 +197,8 @@ impl World {
             Event::Wake(host, process, at) => self.on_wake(host, process, at),
             Event::Synced(host, process) => self.on_synced(host, process),
             Event::Archived(host, process) => self.on_archived(host, process),
+            Event::SlowSync(host, process) => self.on_slow_sync(host, process),
+            Event::DiskProbed(host, process, took) => self.on_disk_probed(host, process, took),
             Event::Loaded(host, process, worker, range) => self.on_loaded(host, process, worker, range),
             Event::SharedLoaded(host, process, worker, lookups) => {
                 self.on_shared_loaded(host, process, worker, &lookups)

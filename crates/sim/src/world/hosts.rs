@@ -441,6 +441,7 @@ impl World {
             let span = place.disk.sync_time(&mut self.random);
             let process = place.process;
             self.later(span, Event::Archived(host, process));
+            self.watch_sync(host, span);
         }
     }
 
@@ -506,6 +507,7 @@ impl World {
             let span = place.disk.sync_time(&mut self.random);
             let process = place.process;
             self.later(span, Event::Synced(host, process));
+            self.watch_sync(host, span);
         }
     }
 

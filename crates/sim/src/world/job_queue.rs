@@ -1,10 +1,12 @@
 //! A job queue of two lists: one producer, and consumers that each run the production state machine of a blocking command.
+//! Like a session, a consumer may first offer its command to the pipeline, which pops directly if it can.
 
 use std::time::Duration;
 
 use super::requests::response_of;
 use bytes::Bytes;
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId};
+use keyval_commands::view::PortKind;
 use keyval_machines::Machine;
 use keyval_messages::client::Reply;
 use keyval_messages::client::Request;
@@ -19,6 +21,7 @@ use crate::checker::{CallOutcome, Fact, QueueEvent};
 use crate::client::outcome_of;
 use crate::clock::Time;
 use crate::network::{Host, between};
+use crate::node::MUST_BLOCK;
 
 /// The keys of the queue's two lists: `KEYS` if they are in one range, `SPANNING_KEYS` if they are in two.
 const KEYS: [&str; 2] = ["{queue}a", "{queue}b"];
@@ -26,6 +29,9 @@ const SPANNING_KEYS: [&str; 2] = ["{b}queue", "{d}queue"];
 
 /// Keys without a hash tag, which key groups can bring together and separate.
 const GROUPABLE_KEYS: [&str; 2] = ["queue:a", "queue:b"];
+
+/// The errors of a pop that has taken nothing.
+const NOT_APPLIED: [&str; 3] = ["TRYAGAIN", "CLUSTERDOWN", "MOVED"];
 
 const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
 const THINK: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(400));
@@ -46,6 +52,8 @@ pub struct JobQueue {
     pub spans: bool,
     /// Whether the lists have keys that groups can move. They span ranges at least some of the time.
     pub(crate) is_groupable: bool,
+    /// How often a range has restarted after losing all its replicas, and with them its reply log.
+    pub(super) restarts: u64,
     consumes: bool,
     consumers: Vec<Consumer>,
     /// The element that is being pushed, and the generation of the queue's ranges (which rises on data loss) when the push was sent.
@@ -71,8 +79,12 @@ struct Connection {
 struct Pop {
     command: BlockingCommand,
     start: (Instant, Generation),
+    /// `JobQueue::restarts` at the start.
+    restarts: u64,
     /// The id of the request in flight, and whether it is a `Recall`, which asks for the result of a pop whose reply was lost.
     request: Option<(u64, bool)>,
+    /// The id of the command while the pipeline has it. The state machine starts only afterwards.
+    direct: Option<u64>,
 }
 
 impl JobQueue {
@@ -200,8 +212,21 @@ impl World {
             timeout: Duration::from_secs(seconds),
             park: self.places[connection.host.0].spec.park,
         };
-        let pop =
-            Pop { command: BlockingCommand::new(config, now), start: (now, self.queue_generation()), request: None };
+        let is_at_head = range.range().and_then(|it| self.head_known_at(connection.host, it)) == Some(connection.host);
+        let is_cluster_client = is_at_head && self.job_queue.keys() == KEYS && index.is_multiple_of(2);
+        let port = if is_cluster_client { PortKind::Cluster } else { PortKind::Plain };
+        let direct = self.random.gen_ratio(2, 3).then(|| {
+            let payload = Payload::Commands(vec![arguments(&line)], port);
+            self.submit(connection.host, payload, Requester::Consumer(index), SESSION_TIMEOUT)
+        });
+        let command = BlockingCommand::new(config, now);
+        let pop = Pop {
+            command,
+            start: (now, self.queue_generation()),
+            restarts: self.job_queue.restarts,
+            request: None,
+            direct,
+        };
         self.job_queue.consumers[index] = Consumer { connection: Some(connection), pop: Some(pop), due: None };
     }
 
@@ -220,14 +245,30 @@ impl World {
 
     pub(super) fn on_consumer_outcome(&mut self, index: usize, name: u64, outcome: RequestOutcome) {
         let Some(pop) = &mut self.job_queue.consumers[index].pop else { return };
+        if pop.direct == Some(name) {
+            return self.on_direct_outcome(index, outcome);
+        }
         let Some((_, is_recall)) = pop.request.take_if(|(request, _)| *request == name) else { return };
         let RequestOutcome::Reply(reply) = outcome else { return self.lose_pop(index) };
         self.job_queue.recalled += u64::from(is_recall && matches!(reply, Reply::Array(_)));
         self.step_pop(index, Input::Reply(response_of(reply)));
     }
 
+    fn on_direct_outcome(&mut self, index: usize, outcome: RequestOutcome) {
+        let RequestOutcome::Reply(reply) = outcome else { return self.lose_pop(index) };
+        self.pop(index).direct = None;
+        if reply != Reply::error(MUST_BLOCK) {
+            let connection = self.job_queue.consumers[index].connection.expect("a pop has a connection");
+            return self.finish_pop(index, Some(reply), self.clock(connection.host).instant);
+        }
+        let input = if self.job_queue.consumes { Input::Timer } else { Input::Interrupt(Interruption::Close) };
+        self.step_pop(index, input);
+    }
+
     fn step_pop(&mut self, index: usize, input: Input) {
-        let Consumer { connection: Some(connection), pop: Some(_), .. } = self.job_queue.consumers[index] else {
+        let Consumer { connection: Some(connection), pop: Some(Pop { direct: None, .. }), .. } =
+            self.job_queue.consumers[index]
+        else {
             return;
         };
         if !self.is_open(connection) {
@@ -262,7 +303,7 @@ impl World {
     }
 
     fn finish_pop(&mut self, index: usize, reply: Option<Reply>, now: Instant) {
-        let (began_at, start) = self.pop(index).start;
+        let Pop { start: (began_at, start), restarts, .. } = *self.pop(index);
         self.job_queue.consumers[index].pop = None;
         self.think(index);
         match reply {
@@ -272,15 +313,15 @@ impl World {
                 self.job_queue.delivered += 1;
                 self.report_queue_event(|end| QueueEvent::Popped(element, start, end));
             }
-            // A pop in one range asks for its lost result until `RECALL_WINDOW` ends, so an earlier `UNCERTAIN` is a bug. A pop
-            // across ranges, or of keys that move, may give up sooner.
-            Some(Reply::Error(text))
-                if text.starts_with("UNCERTAIN")
-                    && (self.job_queue.spans || self.groups.was_pinned() || now >= began_at + RECALL_WINDOW) =>
-            {
+            // On every route a pop asks for its lost result until `RECALL_WINDOW` ends, unless its range has lost all replicas.
+            Some(Reply::Error(text)) if text.starts_with("UNCERTAIN") => {
+                if now < began_at + RECALL_WINDOW && self.job_queue.restarts == restarts {
+                    let what = format!("a pop was given up after {:?}: {text}", now.since(began_at));
+                    self.checkers.violate(self.queue.now(), "patient_pops", what);
+                }
                 self.report_queue_event(QueueEvent::Unknown);
             }
-            Some(Reply::Error(text)) if text.starts_with("TRYAGAIN") || text.starts_with("CLUSTERDOWN") => {}
+            Some(Reply::Error(text)) if NOT_APPLIED.iter().any(|code| text.starts_with(code)) => {}
             Some(Reply::NullArray) | None => {}
             Some(other) => self.checkers.violate(self.queue.now(), "pops", format!("a pop returned {other:?}")),
         }
@@ -288,7 +329,11 @@ impl World {
 
     /// Abandons a consumer's pop because its node has stopped, and reports it as unknown if it may have taken an element.
     fn lose_pop(&mut self, index: usize) {
-        if self.job_queue.consumers[index].pop.take().is_some_and(|pop| pop.command.is_in_doubt()) {
+        if self.job_queue.consumers[index]
+            .pop
+            .take()
+            .is_some_and(|pop| pop.direct.is_some() || pop.command.is_in_doubt())
+        {
             self.report_queue_event(QueueEvent::Unknown);
         }
         self.think(index);

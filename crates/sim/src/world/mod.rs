@@ -19,10 +19,12 @@ mod partial;
 mod peers;
 mod pipelines;
 mod pressure;
+mod repairs;
 mod requests;
 mod rounds;
 mod search;
 mod shards;
+mod slow_disks;
 mod tellers;
 mod watch;
 mod watch_requests;
@@ -140,6 +142,7 @@ pub struct World {
     seamless: BTreeMap<RangeId, u64>,
     pub(crate) shards: shards::ShardHistory,
     joins: copies::Joins,
+    pub(crate) sick: repairs::SickNode,
     /// The parts of the shared archive that were written by nodes that have since lost their data directory.
     orphaned_archives: Vec<Archive>,
     /// How often each fault injection point triggered in processes that have exited.
@@ -197,6 +200,7 @@ impl World {
             seamless: BTreeMap::new(),
             shards: shards::ShardHistory::default(),
             joins: copies::Joins::default(),
+            sick: repairs::SickNode::default(),
             orphaned_archives: Vec::new(),
             fired: BTreeMap::new(),
             watched: None,

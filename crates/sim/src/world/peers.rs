@@ -510,7 +510,9 @@ impl World {
 /// Whether the released type of a heartbeat can carry all of this one.
 fn has_legacy_form(body: &HeartbeatBody) -> bool {
     let mut problems = body.ailing.iter().chain(body.others_ailing.iter().flat_map(|(_, problems)| problems));
-    body.forecast.is_none() && body.doubts.is_empty() && !problems.any(|it| matches!(it, HealthProblem::PoorLink(..)))
+    body.forecast.is_none()
+        && body.doubts.is_empty()
+        && !problems.any(|it| matches!(it, HealthProblem::PoorLink(..) | HealthProblem::SlowDisk { .. }))
 }
 
 /// Takes the message out of a frame's payload. If it has both forms, asserts that they are equal.

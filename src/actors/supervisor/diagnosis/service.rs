@@ -2,6 +2,7 @@
 //! commands end.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use actix_rt::time::{Instant, sleep_until};
 use keyval_commands::statistics::{CommandId, CommandStats};
@@ -43,6 +44,7 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         let next_round = Instant::now() + timing.failure_timeout;
         loop {
+            node.health.is_serving.store(monitor.is_serving(), Ordering::Relaxed);
             node.health.failing_commands.set(monitor.problem(node.now().instant, &timing));
             tokio::select! {
                 biased;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyval_types::{Incarnation, NodeId, Term, Version};
 use serde::{Deserialize, Serialize};
@@ -109,6 +110,13 @@ pub enum HealthProblem {
         /// Whether none succeeds.
         is_total: bool,
     },
+    /// The node's disk syncs slowly. Needs feature level 13.
+    SlowDisk {
+        /// The mean time of a sync of one block, in milliseconds.
+        sync_ms: u32,
+        /// Whether clients' writes wait for the disk, and for so long that they time out.
+        blocks_writes: bool,
+    },
 }
 
 /// What is wrong with a link over which messages still arrive. Round trips are in milliseconds.
@@ -148,6 +156,11 @@ impl HealthProblem {
         if let Self::BrokenLink(peer) = self { Some(peer) } else { None }
     }
 
+    /// The time of a sync, if the problem is a slow disk.
+    pub fn sync_time(&self) -> Option<Duration> {
+        if let Self::SlowDisk { sync_ms, .. } = self { Some(Duration::from_millis((*sync_ms).into())) } else { None }
+    }
+
     /// Whether the node itself is at fault, rather than a link or another node.
     pub fn is_own_fault(&self) -> bool {
         matches!(self, Self::ArchiveFailed | Self::Other(_))
@@ -172,6 +185,7 @@ impl fmt::Display for HealthProblem {
             Self::PoorLink(peer, symptom) => write!(formatter, "on the link to {peer}, {symptom}"),
             Self::FailingCommands { is_total: true } => formatter.write_str("no command succeeds"),
             Self::FailingCommands { is_total: false } => formatter.write_str("many commands fail"),
+            Self::SlowDisk { sync_ms, .. } => write!(formatter, "its disk takes {sync_ms} ms for a sync"),
         }
     }
 }

@@ -79,7 +79,11 @@ fn poor_link((one, other): Link, symptom: LinkSymptom, links: &PoorLinks, dictio
             "other drones take over its ranges, unless that costs a copy or a zone; check its network and its load"
         }
     };
-    problem(is_grave, code, what, doing)
+    // Every write to the node's ranges takes that round trip.
+    let grave_from = dictionary.settings.timing.heartbeat_interval();
+    let is_crawling =
+        matches!(links.symptom_of(node), Some(LinkSymptom::Slow(ms)) if u128::from(ms) >= grave_from.as_millis());
+    problem(is_grave || is_crawling && dictionary.replica_counts(node).held > 0, code, what, doing)
 }
 
 /// Whether a link connects two zones that the copies need, so that the operator has chosen its length.

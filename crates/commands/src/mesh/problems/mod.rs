@@ -53,6 +53,7 @@ pub fn problems(view: &View<'_>) -> Vec<Problem> {
     full(view, &mut found);
     found.extend(links::problems(view));
     unhealthy_nodes(view, &mut found);
+    slow_disks(view, &mut found);
     failing_commands(view, &mut found);
     found.extend(view.idle_meshes.iter().map(idle_mesh));
     found.extend(super::backup_status(view).iter().flat_map(|backup| backup.problems()));
@@ -407,6 +408,24 @@ fn unhealthy_nodes(view: &View<'_>, found: &mut Vec<Problem>) {
             None => node.to_string(),
         };
         found.push(problem(true, "node-ailing", format!("{name}: {faults}"), "see its log for details"));
+    }
+}
+
+fn slow_disks(view: &View<'_>, found: &mut Vec<Problem>) {
+    let Some(published) = view.published else { return };
+    let doing = "elections and failovers take several syncs; if the other drones' disks are far faster, they take \
+                 over its ranges; check the disk of its data directory";
+    for (node, problems) in view.ailing {
+        for disk in problems {
+            let HealthProblem::SlowDisk { blocks_writes, .. } = disk else { continue };
+            let is_grave = *blocks_writes && published.dictionary.replica_counts(*node).held > 0;
+            found.push(problem(
+                is_grave,
+                "disk-slow",
+                format!("{}: {disk}", published.dictionary.name_of(*node)),
+                doing,
+            ));
+        }
     }
 }
 

@@ -41,7 +41,7 @@ fn run_without_shared_chain(beats: u64, is_linked: bool) -> Node {
 fn a_node_that_only_replies_to_probes_is_not_suspected() {
     let mut node = run_without_shared_chain(50, true);
     assert_eq!(standings(&node), [MemberState::Up; 3]);
-    assert!(node.machine.link_problems(node.now).is_empty());
+    assert!(node.machine.measured_problems(node.now).is_empty());
     node.publish(published(1, &[chain(&[ONE, TWO], 1)], None, TWO));
     node.until(ms(15_100));
     assert_eq!(standings(&node), [MemberState::Up; 3]);
@@ -51,15 +51,15 @@ fn a_node_that_only_replies_to_probes_is_not_suspected() {
 fn a_link_to_a_running_node_is_broken_after_three_failure_timeouts() {
     let node = run_without_shared_chain(14, false);
     assert_eq!(observed(&node, THREE).standing, MemberState::Suspect);
-    assert!(node.machine.link_problems(node.now).is_empty());
+    assert!(node.machine.measured_problems(node.now).is_empty());
 
     let mut node = run_without_shared_chain(18, false);
     assert_eq!(
-        node.machine.link_problems(node.now),
+        node.machine.measured_problems(node.now),
         [HealthProblem::BrokenLink(observed(&node, THREE).node.name.clone())]
     );
     node.receive(THREE, LivenessMessage::Probed(0));
-    assert!(node.machine.link_problems(node.now).is_empty());
+    assert!(node.machine.measured_problems(node.now).is_empty());
 }
 
 #[test]

@@ -4,10 +4,12 @@
 //! order of priority: drop a failed replica, promote a joiner that has caught up, add a missing replica, and remove a surplus one,
 //! with a hand-over if it is the head. A shard is named by its id, which is one of its ranges.
 
+mod catch_up;
 mod recovery;
 mod stopping;
 
 use crate::dictionary::Dictionary;
+use crate::log_entry::evidence::SLOW_ARCHIVE;
 use crate::placement::Drone;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState, SetChain};
@@ -15,6 +17,7 @@ use keyval_types::{Incarnation, Instant, NodeId, ShardId};
 
 use super::liveness::Liveness;
 use super::plan::Plan;
+use super::probation::Probations;
 use super::regrouping::{Regrouper, SealState};
 use super::reports::ReplicaReports;
 use super::restarts::PlannedRestarts;
@@ -28,6 +31,7 @@ pub(super) struct StepContext<'a> {
     pub now: Instant,
     pub dictionary: &'a Dictionary,
     pub liveness: &'a Liveness,
+    pub probations: &'a Probations<NodeId>,
     pub reports: &'a ReplicaReports,
     pub regrouper: &'a Regrouper,
     pub target: &'a Plan,
@@ -204,8 +208,7 @@ impl StepContext<'_> {
             return false;
         }
         let is_avoided = |replica: &Replica| {
-            let is_slow =
-                self.liveness.links().is_slow(replica.node) || self.target.avoidance.has_poor_link(replica.node);
+            let is_slow = self.liveness.is_slow(replica.node) || self.target.avoidance.has_poor_link(replica.node);
             is_slow && !self.wants(shard, replica.node)
         };
         if self.has_only_stopping_replicas(chain) || chain.serving().any(is_avoided) {
@@ -249,7 +252,7 @@ impl StepContext<'_> {
         step.or(reprieved.map(|replica| NextStep::Wait(WaitReason::Silent(replica.node))))
     }
 
-    /// Drops a replica that is isolated or whose archive has failed, since it blocks writes. A serving one goes only if a healthy
+    /// Drops a replica that is isolated, or whose archive has failed or is too slow, since it blocks writes. A serving one goes only if a healthy
     /// replica remains: when all disks fill up together, dropping replicas would gain nothing. A head is dropped without a
     /// hand-over, because it may never finish its pending writes.
     fn drop_failed(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
@@ -257,10 +260,16 @@ impl StepContext<'_> {
             self.is_reachable(replica)
                 && self.liveness.is_healthy(replica.node, replica.incarnation)
                 && !self.liveness.links().is_isolated(replica.node)
+                && !self.liveness.disks().blocks_writes(replica.node)
         };
-        let fault = |node: NodeId| match self.has_failed_archive(node) {
-            true => Some("its archive has failed".to_owned()),
-            false => self.liveness.isolation(node),
+        let fault = |node: NodeId| {
+            if self.has_failed_archive(node) {
+                Some("its archive has failed".to_owned())
+            } else if self.liveness.disks().blocks_writes(node) && !self.wants(shard, node) {
+                Some(SLOW_ARCHIVE.to_owned())
+            } else {
+                self.liveness.isolation(node)
+            }
         };
         let can_go = |replica: &&Replica| !replica.state.serves() || chain.serving().any(is_healthy);
         let (failed, evidence) =
@@ -371,6 +380,9 @@ impl StepContext<'_> {
                 self.change(shard, chain, holders, Cause::CaughtUp(joiner.node)),
             );
         }
+        if let Some(step) = self.make_way_for_former(shard, chain, &joiner) {
+            return step;
+        }
         let wanted = self.wants(shard, joiner.node)
             || self.dictionary.is_under_replicated(chain)
             || self.is_substitute(shard, chain, joiner.node)
@@ -408,6 +420,9 @@ impl StepContext<'_> {
     /// Appends a joiner behind the tail (guard G18). The same change marks the replica that it replaces as `Leaving`, so that
     /// placement and operators can tell that this is a move.
     fn join(&self, shard: ShardId, chain: &Chain, wanted: NodeId) -> NextStep {
+        if let Some(step) = self.prefer_former(shard, chain, wanted) {
+            return step;
+        }
         let partitioned_replica = self.partitioned_replica(chain, wanted);
         let why = match partitioned_replica {
             _ if !self.is_node_reachable(wanted) => Some(WaitReason::Absent(wanted)),

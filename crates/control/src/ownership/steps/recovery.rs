@@ -209,10 +209,22 @@ impl StepContext<'_> {
     fn recover_from(&self, shard: ShardId, chain: &Chain, from: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
         let replica = Replica { node: from, incarnation, state: ReplicaState::Serving };
-        let offered = self.reports.reported_copy(shard, chain.epoch, NodeIncarnation { node: from, incarnation });
-        let is_exact = offered.flatten().is_none_or(|stamp| self.dictionary.shard_with(shard).is_exact(stamp, chain));
-        // A copy that lacks ranges is no better than that of a former replica, and is reported as a loss.
-        let lost = chain.serving().map(|replica| replica.node).filter(|node| is_exact || *node != from).collect();
+        let offered = |node: NodeId| {
+            let incarnation = self.dictionary.member(node)?.node.incarnation;
+            self.reports.reported_copy(shard, chain.epoch, NodeIncarnation { node, incarnation }).flatten()
+        };
+        let is_exact = |stamp: Stamp| self.dictionary.shard_with(shard).is_exact(stamp, chain);
+        // `lost` names the source only if its copy is as good as that of a last replica. One that
+        // lacks ranges is not. That of a former replica is, if it is newer than such a copy.
+        let is_source_exact = offered(from).is_none_or(is_exact);
+        let mut lost: Vec<NodeId> = chain.serving().map(|replica| replica.node).collect();
+        let is_surpassed =
+            |node: &NodeId| offered(*node).is_some_and(|stamp| is_exact(stamp) && Some(stamp) <= offered(from));
+        if !is_source_exact {
+            lost.retain(|node| *node != from);
+        } else if !lost.contains(&from) && lost.iter().any(is_surpassed) {
+            lost.push(from);
+        }
         let cause = Cause::Recalled { from, lost };
         let change =
             SetChain { range: shard.first_range(), expected: chain.epoch, holders: vec![replica], anew: true, cause };

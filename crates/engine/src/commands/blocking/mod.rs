@@ -28,6 +28,10 @@ use keyval_resp as resp;
 /// How long a receipt (the stored result of a blocking pop) is kept at least. Without a change of head, it is twice that at most.
 pub const RECEIPT_LIFETIME: Duration = Duration::from_secs(45);
 
+/// For how long a node tries to learn the outcome of a blocking pop, on every route. Giving up
+/// earlier would lose the element.
+pub const POP_PATIENCE: Duration = Duration::from_secs(30);
+
 impl Call<'_> {
     /// Whether the command waits if there is nothing to take.
     #[inline(always)]

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::flushes::{Flush, RECORD_LIFETIME};
-use keyval_types::{Instant, Now, RangeId};
+use keyval_types::{Instant, Now, RangeId, Sequence};
 
 use super::garbage::Garbage;
+use crate::chain::replication::Replication;
 
 /// The most records of a range's flushes, with or without their keys.
 const MAX_FLUSHES: usize = 8;
@@ -32,8 +33,17 @@ pub struct Flushed {
     ranges: BTreeMap<RangeId, Vec<Entry>>,
     bytes: usize,
     last_id: u64,
-    /// For each range, the Unix time of its latest flush, and the keys deleted since the counts were last taken.
-    counts: BTreeMap<RangeId, (u64, usize)>,
+    /// The deletions in each range that have not been reported yet.
+    counts: BTreeMap<RangeId, Count>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Count {
+    /// The Unix time of the range's latest flush.
+    wall_ms: u64,
+    keys: usize,
+    /// A write of the shard at or after that flush. None until the counts are next taken.
+    until: Option<Sequence>,
 }
 
 fn size(keyspace: &Keyspace) -> usize {
@@ -61,8 +71,27 @@ impl Flushed {
         self.ranges.values_mut().flatten().filter_map(|entry| entry.keyspace.as_deref_mut())
     }
 
-    pub(crate) fn take_counts(&mut self) -> BTreeMap<RangeId, (u64, usize)> {
-        std::mem::take(&mut self.counts)
+    /// Takes the time and the number of deleted keys of each range whose flush is committed. A head
+    /// that is cut off also applies a flush, which may then be undone.
+    pub(crate) fn take_counts<'a>(
+        &mut self,
+        log_of: impl Fn(RangeId) -> Option<&'a Replication>,
+    ) -> BTreeMap<RangeId, (u64, usize)> {
+        let mut committed = BTreeMap::new();
+        self.counts.retain(|range, count| {
+            let Some(log) = log_of(*range) else { return false };
+            let until = *count.until.get_or_insert(log.applied().sequence);
+            let is_committed = log.serves() && (log.is_clean() || until <= log.clean());
+            if is_committed {
+                committed.insert(*range, (count.wall_ms, count.keys));
+            }
+            !is_committed
+        });
+        committed
+    }
+
+    pub(crate) fn forget_count(&mut self, range: RangeId) {
+        self.counts.remove(&range);
     }
 
     /// The Unix times in milliseconds of the flushes whose keys are kept, rounded down to seconds.
@@ -79,9 +108,8 @@ impl Flushed {
         let flush =
             Flush { id: self.last_id, range, wall_ms: now.wall_ms, keys: keyspace.len(), is_kept: !has_expired, bytes };
         if flush.keys > 0 {
-            let (wall_ms, keys) = self.counts.entry(range).or_default();
-            *wall_ms = now.wall_ms;
-            *keys += flush.keys;
+            let count = self.counts.entry(range).or_default();
+            *count = Count { wall_ms: now.wall_ms, keys: count.keys + flush.keys, until: None };
         }
         let entries = self.ranges.entry(range).or_default();
         if keyspace.is_empty() || has_expired {

@@ -9,6 +9,7 @@ mod limits;
 mod load;
 mod mesh;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,6 +89,8 @@ pub struct StoreContext {
     pub leases: HeldLeases,
     /// The nodes that are busy moving a large value. Commands that wait for them do not time out.
     pub large_transfers: Arc<LargeTransfers>,
+    /// The peers whose links to this node are slow or unusable. Full copies come from others if possible.
+    pub(crate) slow_peers: Arc<BTreeSet<NodeId>>,
     /// Limits the unacknowledged messages of full copies to joining replicas.
     pub window: Window,
     /// Limits the bandwidth of full copies.
@@ -166,6 +169,7 @@ impl StoreContext {
             replica_reads: ReplicaReads::default(),
             leases: HeldLeases::default(),
             large_transfers: Arc::default(),
+            slow_peers: Arc::default(),
             window: Window::default(),
             budget: Budget::default(),
             expiry: ExpiryScheduler::default(),
@@ -299,6 +303,13 @@ impl Context<'_> {
     pub fn keep_flushed(&mut self, range: RangeId, keyspace: Keyspace) {
         self.retire_encoder(range, &keyspace);
         self.shared.flushed.add(range, keyspace, self.now, &mut self.shared.garbage);
+    }
+
+    /// Called before a range's keys are replaced by those of another replica. A flush that is not
+    /// committed by then may never have reached that replica.
+    pub(crate) fn before_replacement(&mut self, range: RangeId, keyspace: &Keyspace) {
+        self.retire_encoder(range, keyspace);
+        self.shared.flushed.forget_count(range);
     }
 
     /// Called before a range loses all its keys, by a flush or because its copy may have missed one.

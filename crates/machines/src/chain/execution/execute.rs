@@ -212,7 +212,7 @@ impl Executor {
         let publishes = log.outbox.publishes();
         let messages = (!log.outbox.is_empty()).then(|| log.outbox.take());
         if let Some(id) = recorded_id.filter(|id| !is_final || !invocation.is_own_direct(id, ctx.shared)) {
-            record_reply(replication, id, has_changes, reply, ctx);
+            record_reply(replication, (id, invocation), has_changes, reply, ctx);
         }
         if has_changes {
             self.commit(replication, invocation, admission, ctx);
@@ -385,7 +385,7 @@ fn has_dirty_key(replication: &Replication, invocation: &Invocation<'_>) -> bool
 #[inline]
 fn record_reply(
     replication: &mut Replication,
-    id: &WriteId,
+    (id, invocation): (&WriteId, &Invocation<'_>),
     has_changes: bool,
     reply: &mut ReplyWriter<'_>,
     ctx: &mut Context,
@@ -393,7 +393,8 @@ fn record_reply(
     let response = take_reply(reply);
     let log = ctx.shared.change_log();
     let entries = if has_changes { log.clones().len() + log.by_range().count() } else { 1 };
-    replication.record_reply(id, &response, entries, &mut ctx.shared.replies);
+    let is_pop = || invocation.keyed().is_some_and(Call::may_block);
+    replication.record_reply(id, &response, entries, is_pop, &mut ctx.shared.replies);
     reply.respond(response);
 }
 

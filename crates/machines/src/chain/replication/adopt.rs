@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::replication::handover::{Handover, Releases};
-use crate::chain::replication::reconcile::{Predecessor, Successor};
 use crate::chain::replication::transfer::CatchUpGate;
 use crate::chain::replication::{Archiving, Dataset, Replication};
 use keyval_control::dictionary::spans_take_over;
@@ -203,13 +202,10 @@ impl Replication {
 
     fn connect_neighbours(&mut self, dataset: &mut impl Dataset, is_same_generation: bool, ctx: &mut Context) {
         self.cancel_transfer(ctx);
-        let place = self.role.map(|(place, _)| place);
         // A partial copy is resumed only between the same two replicas, in one generation (guard G18).
         let source = self.predecessor.take().filter(|_| is_same_generation);
-        let joiner = self.successor.take().filter(|_| is_same_generation);
-        let previous = self.neighbour(place.and_then(|place| place.checked_sub(1)));
-        self.predecessor = previous.map(|replica| Predecessor::new(replica, source));
-        self.successor = self.neighbour(place.map(|place| place + 1)).map(|replica| Successor::new(replica, joiner));
+        let joiner = self.take_joiner().filter(|_| is_same_generation);
+        self.choose_neighbours(source, joiner, ctx);
         if !self.whole {
             assert!(!self.serves(), "{}: promoted without a complete copy: {}", self.id, self.describe());
             self.suspend_partial_copy(dataset, ctx);

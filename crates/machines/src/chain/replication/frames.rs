@@ -5,7 +5,7 @@ use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_types::{Incarnation, NodeId, RangeId};
 
 use crate::chain::context::Context;
-use crate::chain::replication::transfer::{PartContents, Piece};
+use crate::chain::replication::transfer::{Bypass, PartContents, Piece};
 use crate::chain::replication::{Dataset, Replication};
 use crate::store::Effect;
 
@@ -62,12 +62,17 @@ impl Replication {
         };
         if sender == Some((from, incarnation)) {
             self.on_message(dataset, frame.range, frame.message, ctx);
+        } else {
+            self.on_distant_message((from, incarnation), frame.message, ctx);
         }
     }
 
     fn on_message(&mut self, dataset: &mut impl Dataset, range: RangeId, message: ChainMessage, ctx: &mut Context) {
         match message {
-            ChainMessage::Forward { previous, writes } => self.on_forward(dataset, previous, writes, ctx),
+            ChainMessage::Forward { previous, writes } => match self.bypass {
+                Bypass::Receiving { declined } => self.on_source_forward(dataset, (previous, declined), ctx),
+                _ => self.on_forward(dataset, previous, writes, ctx),
+            },
             ChainMessage::Chunk { streaming, part, entries, complete } => {
                 self.on_part(dataset, range, (streaming, part), PartContents::Strings(entries, complete), ctx);
             }

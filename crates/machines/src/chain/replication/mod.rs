@@ -2,7 +2,7 @@
 //!
 //! This module knows no command. It sees a write as a list of changed records, and reaches the data only through [`Dataset`]. The design
 //! follows van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The leases between replicas, the catch-up gate and the
-//! comparison of stamps are our own. Comments cite the guards (safety rules) G1 to G36 of docs/internals/protocol.md.
+//! comparison of stamps are our own. Comments cite the guards (safety rules) G1 to G37 of docs/internals/protocol.md.
 //!
 //! # Chains and epochs
 //!
@@ -121,8 +121,8 @@ use reconcile::{Predecessor, Successor};
 use regroup::Inexact;
 pub(super) use replica_reads::ReplicaReads;
 use replies::ReplyLog;
-use transfer::CatchUpGate;
 pub(super) use transfer::{Budget, Window};
+use transfer::{Bypass, CatchUpGate};
 
 use crate::chain::context::deadline::earliest;
 use crate::chain::context::{Context, StoreContext};
@@ -170,6 +170,8 @@ pub(crate) struct Replication {
     successor: Option<Successor>,
     /// The previous replica toward the head.
     predecessor: Option<Predecessor>,
+    /// This replica's part in a full copy that bypasses a slow replica (guard H7).
+    bypass: Bypass,
     /// The replies to numbered commands (guard G28).
     replies: ReplyLog,
     /// The newest version of the table of key groups that the head of this epoch has sent down the chain. Zero at the head.
@@ -294,6 +296,7 @@ impl Replication {
             ranges,
             successor: None,
             predecessor: None,
+            bypass: Bypass::None,
             replies: ReplyLog::default(),
             head_groups_version: 0,
             head_since: Version(0),
@@ -435,6 +438,7 @@ impl Replication {
 
     /// Repeats what has not been answered, and drops old writes. This is the last part of a replica's step.
     pub fn finish_step(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
+        self.bypass_slow_predecessor(dataset, ctx);
         self.repeat_hello(dataset, ctx);
         self.trim_backlog(dataset, ctx);
         self.limit_old_copy(dataset, ctx);
@@ -530,7 +534,7 @@ impl Replication {
     /// unless the old copy needs them.
     fn drop_ranges_from(&mut self, dataset: &mut impl Dataset, position: usize, ctx: &mut Context) {
         for range in &self.ranges.ranges()[position..] {
-            ctx.retire_encoder(*range, dataset.keyspace(*range));
+            ctx.before_replacement(*range, dataset.keyspace(*range));
             if let Some(old) = &mut self.old_copy {
                 old.set_aside(*range, dataset.keyspace_mut(*range));
             }
@@ -576,7 +580,8 @@ impl Replication {
             releases, is_from_archive, retained_in, followers, replies, head_since, old_copy,
             // These fields are derived or serve the archive, and the model has no key groups and no reads across ranges.
             serving: _, sole: _, id: _, chain: _, archive: _, head_groups_version: _, move_intents: _, stale_reads_until: _,
-            // The model has one range, which is never regrouped.
+            // The model has one range, which is never regrouped, and no slow links.
+            bypass: _,
             base: _, ranges: _, copy_size: _, age: _, shard: _, role_in_parent: _, inexact: _,
         } = self;
         let waits = [leases.wait_until(), *clean_frozen_until].map(ahead);

@@ -262,10 +262,10 @@ impl Replication {
 
     /// Resends the writes that the successor missed after `from`.
     fn repair(&mut self, dataset: &impl Dataset, from: Stamp, ctx: &mut Context) {
-        self.cancel_transfer(ctx);
         let gate_at = self.applied.sequence;
         let missed = gate_at.0 - from.sequence.0;
         let Some(successor) = &mut self.successor else { return };
+        successor.transfer.cancel(ctx);
         successor.sent = from;
         let missed_bytes = self.backlog.bytes_after(from.sequence);
         // Nothing is on its way to a successor that is not in sync.
@@ -381,6 +381,7 @@ impl Replication {
         if self.successor.as_ref().is_some_and(|successor| successor.node == node) {
             self.probe_successor(ctx);
         }
+        self.probe_distant_joiner(node, ctx);
     }
 
     /// Handles a broken link to a node. If writes wait for a joining replica on that node, they go on waiting (guard G16).
@@ -389,11 +390,14 @@ impl Replication {
             if planted::is(Bug::GateBreaks) {
                 self.gate = CatchUpGate::default();
             }
-            self.cancel_transfer(ctx);
             if let Some(successor) = &mut self.successor {
+                successor.transfer.cancel(ctx);
                 successor.is_synced = false;
                 successor.divergence_request = None;
             }
+        }
+        if self.bypass.sends_to(node) {
+            self.cancel_transfer(ctx);
         }
         if self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node) {
             self.abandon_partial_copy(dataset, ctx);
@@ -411,9 +415,10 @@ impl Replication {
         }
     }
 
-    /// Whether `node` is this replica's predecessor or successor.
+    /// Whether `node` is this replica's predecessor or successor, or gets a copy from it.
     pub fn is_neighbour(&self, node: NodeId) -> bool {
         self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node)
             || self.successor.as_ref().is_some_and(|successor| successor.node == node)
+            || self.bypass.sends_to(node)
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use keyval_control::dictionary::Dictionary;
-use keyval_engine::commands::{ArgList, Call, DataCommand};
+use keyval_engine::commands::blocking::POP_PATIENCE;
+use keyval_engine::commands::{ArgList, Call, DataCommand, Flags};
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::response::Response;
 use keyval_resp::borrow_arguments;
 use keyval_types::{Instant, RangeId, ShardId};
@@ -155,6 +157,15 @@ impl RawCommands {
         let mut arguments = ArgList::new();
         borrow_arguments(&self.bytes[command.span.clone()], usize::MAX, &mut arguments).expect("it was parsed before");
         arguments
+    }
+
+    /// Until when a blocking pop among the commands waits for its outcome. None unless one is in doubt.
+    pub(in crate::router) fn pop_deadline(&self) -> Option<Instant> {
+        let is_pop_in_doubt = |command: &RawCommand| {
+            command.reply.is_none() && command.number.is_some() && command.command.flags.has(Flags::BLOCKING)
+        };
+        let has_pop = self.commands.iter().any(is_pop_in_doubt) && !planted::is(Bug::PopTimesOut);
+        has_pop.then(|| self.since + POP_PATIENCE)
     }
 
     pub(super) fn unanswered(&mut self) -> impl Iterator<Item = &mut RawCommand> {

@@ -118,7 +118,8 @@ impl Router {
         while let Some(mut first) = lists.next() {
             assert!(!first.commands.is_empty(), "a session submits no empty list");
             let Some(to) = self.raw_destination(now, &first) else {
-                if first.were_direct && now >= first.since + self.config.park {
+                let deadline = first.since + self.config.park;
+                if first.were_direct && now >= deadline.max(first.pop_deadline().unwrap_or_default()) {
                     first.give_up(&errors::uncertain());
                 }
                 self.raw.to_retry.push(first);

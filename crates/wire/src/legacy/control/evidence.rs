@@ -11,6 +11,9 @@ use super::health::LINK_BROKEN;
 /// How the evidence against a node that runs, but is cut off from most others, begins.
 pub const ISOLATED: &str = "it has no usable link to most nodes";
 
+/// The evidence against a replica for whose slow disk writes wait.
+pub const SLOW_ARCHIVE: &str = "its disk is too slow for the writes that wait for it";
+
 /// The cause in the evidence with which the commander suspects a node.
 pub fn of_suspicion(evidence: &str) -> Trigger {
     let reports = |reason: FailureReason| evidence.contains(reason.description());
@@ -35,7 +38,7 @@ pub fn silence_ms(evidence: &str) -> u64 {
 
 /// The cause in a notice, or in the evidence with which a running node is removed from a chain.
 pub fn of_problem(text: &str) -> Option<Trigger> {
-    if text.contains(ARCHIVE_FAILED) || text == "its archive has failed" {
+    if text.contains(ARCHIVE_FAILED) || text == "its archive has failed" || text == SLOW_ARCHIVE {
         Some(Trigger::Archive)
     } else if text.contains(LINK_BROKEN) || text.starts_with(ISOLATED) || text.ends_with("cannot reach each other") {
         Some(Trigger::Link)

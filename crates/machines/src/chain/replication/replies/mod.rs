@@ -41,6 +41,9 @@ use keyval_control::dictionary::Dictionary;
 /// A larger reply is not kept.
 const MAX_REPLY_BYTES: usize = 1 << 20;
 
+/// The limit for the reply of a blocking pop, which has the only copy of its elements. A receipt holds as much.
+const MAX_POP_REPLY_BYTES: usize = 16 << 20;
+
 /// The capacity that the buffer for encoding keeps between replies.
 const SCRATCH_BYTES: usize = 64 << 10;
 
@@ -112,9 +115,16 @@ impl SharedReplies {
 
 impl Replication {
     /// Records the reply of a command that has run and is not committed yet. Its write will take
-    /// `log_entries` sequence numbers, of which the reply gets the last.
+    /// `log_entries` sequence numbers, of which the reply gets the last. `is_pop` is asked only about a large reply.
     #[inline]
-    pub fn record_reply(&mut self, id: &WriteId, response: &Response, log_entries: usize, shared: &mut SharedReplies) {
+    pub fn record_reply(
+        &mut self,
+        id: &WriteId,
+        response: &Response,
+        log_entries: usize,
+        is_pop: impl Fn() -> bool,
+        shared: &mut SharedReplies,
+    ) {
         let SharedReplies { senders, budget, scratch, last_entry_bytes, .. } = shared;
         let Sender { node, incarnation, source } = id.sender;
         let WriteId { number, low_water, .. } = *id;
@@ -128,7 +138,7 @@ impl Replication {
                 &error
             }
         };
-        let reply = stored_form(reply, budget, scratch);
+        let reply = stored_form(reply, is_pop, budget, scratch);
         let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply, is_for_tail: false };
         let (before, in_flight) = (self.replies.bytes(), self.writes_in_flight());
         let length = self.replies.push(&entry, in_flight, senders);
@@ -171,8 +181,14 @@ fn sender_of(entry: &ReplyEntry<'_>) -> Sender {
 }
 
 #[inline]
-fn stored_form<'a>(reply: &'a Reply, budget: &mut Budget, scratch: &'a mut Vec<u8>) -> StoredReply<'a> {
-    let mut fits = |bytes: usize| bytes <= MAX_REPLY_BYTES && budget.admits(bytes);
+fn stored_form<'a>(
+    reply: &'a Reply,
+    is_pop: impl Fn() -> bool,
+    budget: &mut Budget,
+    scratch: &'a mut Vec<u8>,
+) -> StoredReply<'a> {
+    let mut fits =
+        |bytes: usize| (bytes <= MAX_REPLY_BYTES || bytes <= MAX_POP_REPLY_BYTES && is_pop()) && budget.admits(bytes);
     match reply {
         Reply::Simple(text) if text == "OK" => StoredReply::Ok,
         Reply::Null => StoredReply::Null,

@@ -13,8 +13,10 @@
 //!
 //! `sender` and `receiver` hold the state of the two ends, `gate` that of the gate, `budget` limits the bandwidth, and `large` splits values.
 //! `resume` continues a copy that was interrupted. `rewind` is a transfer of only the records that differ.
+//! With `bypass`, the copy comes from another replica than a slow predecessor.
 
 mod budget;
+mod bypass;
 mod gate;
 mod large;
 mod receiver;
@@ -38,6 +40,7 @@ use keyval_messages::writes::Writes;
 use keyval_types::{Instant, RangeId, Sequence, Stamp, Timing};
 
 pub(crate) use budget::Budget;
+pub(super) use bypass::Bypass;
 pub(super) use gate::CatchUpGate;
 pub(super) use large::Piece;
 pub(super) use receiver::TransferReceiver;
@@ -90,40 +93,42 @@ impl Replication {
 
     /// Starts a full copy to the joining replica, unless one is in progress that has neither stalled nor been refused.
     pub(super) fn start_transfer(&mut self, refused: u32, ctx: &mut Context) {
-        if let Some(successor) = self.successor.as_mut().filter(|it| !it.transfer.is_healthy(refused, ctx)) {
-            successor.transfer.forget_refused_checkpoint();
+        if let Some(joiner) =
+            self.bypass.joiner_or_mut(&mut self.successor).filter(|it| !it.transfer.is_healthy(refused, ctx))
+        {
+            joiner.transfer.forget_refused_checkpoint();
             self.restart_transfer(ctx);
         }
     }
 
     #[inline]
     fn sender(&self) -> Option<&TransferSender> {
-        self.successor.as_ref().map(|successor| &successor.transfer)
+        self.bypass.joiner_or(&self.successor).map(|joiner| &joiner.transfer)
     }
 
     pub(super) fn restart_transfer(&mut self, ctx: &mut Context) {
         let Some(share) = self.prepare_transfer(ctx) else { return };
-        let Some(successor) = &mut self.successor else { return };
-        successor.transfer.start(share, &self.backlog, self.ranges.len(), ctx);
+        let Some(joiner) = self.bypass.joiner_or_mut(&mut self.successor) else { return };
+        joiner.transfer.start(share, &self.backlog, self.ranges.len(), ctx);
     }
 
     /// Forgets what is known of the joining replica's copy. Returns the window for the next transfer.
     fn prepare_transfer(&mut self, ctx: &mut Context) -> Option<Share> {
         self.cancel_transfer(ctx);
         let share = if ctx.shared.mesh.is_under_replicated(&self.chain) { Share::Repairs } else { Share::Moves };
-        let successor = self.successor.as_mut()?;
-        successor.is_synced = false;
+        let joiner = self.bypass.joiner_or_mut(&mut self.successor)?;
+        joiner.is_synced = false;
         // The joining replica's acknowledgements were for the data that it is about to drop.
         if !planted::is(Bug::DroppedCopyCounts) {
-            (successor.probed, successor.has_acked) = (None, false);
-            (successor.acked, successor.durable) = (Sequence(0), Sequence(0));
+            (joiner.probed, joiner.has_acked) = (None, false);
+            (joiner.acked, joiner.durable) = (Sequence(0), Sequence(0));
         }
-        Some(share(successor.node))
+        Some(share(joiner.node))
     }
 
     pub(super) fn cancel_transfer(&mut self, ctx: &mut Context) {
-        if let Some(successor) = &mut self.successor {
-            successor.transfer.cancel(ctx);
+        if let Some(joiner) = self.bypass.joiner_or_mut(&mut self.successor) {
+            joiner.transfer.cancel(ctx);
         }
     }
 
@@ -215,18 +220,18 @@ impl Replication {
     }
 
     fn send_resumption(&mut self, range: RangeId, ctx: &mut Context) {
-        let Some(successor) = &mut self.successor else { return };
-        let Some(message) = successor.transfer.next_resumption(ctx) else { return };
-        let to = successor.node;
+        let Some(joiner) = self.bypass.joiner_or_mut(&mut self.successor) else { return };
+        let Some(message) = joiner.transfer.next_resumption(ctx) else { return };
+        let to = joiner.node;
         self.send_about(range, to, message, ctx);
     }
 
     fn send_part(&mut self, dataset: &impl Dataset, range: RangeId, writes: bool, ctx: &mut Context) {
         let limit = if writes { ctx.shared.limits.chunk_bytes } else { self.part_bytes(ctx) };
-        let Some(successor) = &mut self.successor else { return };
+        let Some(joiner) = self.bypass.joiner_or_mut(&mut self.successor) else { return };
         let part = match writes {
-            true => successor.transfer.next_writes(&self.backlog, limit, ctx).map(|message| (message, 0)),
-            false => successor.transfer.next_chunk(
+            true => joiner.transfer.next_writes(&self.backlog, limit, ctx).map(|message| (message, 0)),
+            false => joiner.transfer.next_chunk(
                 (dataset.keyspace(range), self.ranges[range].stamp),
                 self.applied,
                 limit,
@@ -234,7 +239,7 @@ impl Replication {
             ),
         };
         let Some((message, spent)) = part else { return };
-        let to = successor.node;
+        let to = joiner.node;
         self.send_about(range, to, message, ctx);
         if spent > 0 {
             self.charge_budget(spent, ctx);
@@ -245,22 +250,23 @@ impl Replication {
     /// connection (guard G8).
     fn finish_transfer(&mut self, ctx: &mut Context) {
         let gate_at = self.applied.sequence;
-        let Some(successor) = &mut self.successor else { return };
-        let Some(sent) = successor.transfer.finish() else { return };
-        successor.is_synced = true;
-        successor.throttled_bytes = None;
-        successor.sent = sent;
-        successor.gate_at = gate_at;
-        successor.is_log_in_flight = false;
-        if sent == self.applied {
+        let Some(joiner) = self.bypass.joiner_or_mut(&mut self.successor) else { return };
+        let Some(sent) = joiner.transfer.finish() else { return };
+        joiner.is_synced = true;
+        joiner.throttled_bytes = None;
+        joiner.sent = sent;
+        joiner.gate_at = gate_at;
+        joiner.is_log_in_flight = false;
+        // The joiner of a bypass asks again, and is then sent to its predecessor.
+        if sent == self.applied && !matches!(self.bypass, Bypass::Sending(_)) {
             self.send_empty_forward(sent, ctx);
         }
     }
 
     /// Handles the joining replica's confirmation of the messages up to number `part` of full copy number `streaming`.
     pub(super) fn on_received(&mut self, streaming: u32, part: u32, ctx: &mut Context) {
-        if let Some(successor) = &mut self.successor {
-            successor.transfer.on_received(streaming, part, ctx);
+        if let Some(joiner) = self.bypass.joiner_or_mut(&mut self.successor) {
+            joiner.transfer.on_received(streaming, part, ctx);
         }
     }
 

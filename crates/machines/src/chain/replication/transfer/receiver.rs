@@ -144,6 +144,11 @@ impl TransferReceiver {
         self.rewind = None;
     }
 
+    /// Ignores the copies up to this number from now on, and reports them as refused.
+    pub(super) fn skip_through(&mut self, number: u32) {
+        self.number = number;
+    }
+
     pub(super) fn expects(&self, number: u32, part: u32) -> bool {
         number == self.number && self.next_part == Some(part)
     }

@@ -89,7 +89,7 @@ impl Replication {
         true
     }
 
-    fn send_rewind(&self, to: NodeId, message: RewindMessage, ctx: &mut Context) {
+    pub(super) fn send_rewind(&self, to: NodeId, message: RewindMessage, ctx: &mut Context) {
         ctx.effects.push(Effect::SendRewind { to, frame: RewindFrame { shard: self.id, epoch: self.epoch, message } });
     }
 
@@ -114,6 +114,7 @@ impl Replication {
             }
             RewindMessage::Divergence(divergence) if is_joiner => self.on_divergence(dataset, divergence, ctx),
             RewindMessage::Patch(patch) if is_source => self.on_patch(dataset, *patch, ctx),
+            RewindMessage::Declined(streaming) => self.on_declined(sender, streaming, ctx),
             _ => {}
         }
     }
@@ -298,7 +299,7 @@ impl Replication {
     fn patch_record(&mut self, dataset: &mut impl Dataset, range: RangeId, change: ChangeRef<'_>, ctx: &mut Context) {
         // This `Clear` is no flush that an operator could undo.
         if let ChangeRef::Clear = change {
-            ctx.retire_encoder(range, dataset.keyspace(range));
+            ctx.before_replacement(range, dataset.keyspace(range));
             discard(dataset.keyspace_mut(range), ctx);
             ctx.shared.indexes.reset(range);
             return self.archive_change(range, change, ctx);

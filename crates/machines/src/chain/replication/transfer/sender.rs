@@ -171,9 +171,18 @@ impl TransferSender {
     }
 
     /// Ends the copy in progress, and frees the flow-control room of its unconfirmed messages.
-    pub(super) fn cancel(&mut self, ctx: &mut Context) {
+    pub fn cancel(&mut self, ctx: &mut Context) {
         let Some(transfer) = self.current.take() else { return };
         ctx.shared.window.release(transfer.share, transfer.next_part - transfer.received);
+    }
+
+    /// Ends the copy in progress if its number is at most `streaming`. The joiner has kept nothing of it.
+    pub(super) fn on_declined(&mut self, streaming: u32, ctx: &mut Context) {
+        self.note_seen(streaming);
+        if self.started <= streaming {
+            self.cancel(ctx);
+            self.checkpoint = None;
+        }
     }
 
     /// Ends a copy whose messages are all confirmed. Returns the last write that the joining replica has.
