@@ -1,7 +1,12 @@
-//! Nodes and links that fail halfway. Each claim is tested on a packed and on a spread mesh.
+//! Nodes, links and disks that fail halfway. Most claims are tested on a packed and on a spread mesh.
 
+mod disks;
+mod flapping;
 mod links;
 mod nodes;
+mod pops;
+mod repairs;
+mod reports;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,7 +16,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::client::{Client, Reply};
-use crate::mesh::until;
+use crate::mesh::{Mesh, until};
+use crate::proxy::Weather;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -86,6 +92,21 @@ impl Drop for Writer {
         self.progress.is_stopped.store(true, Ordering::Relaxed);
         let _ = self.thread.take().map(JoinHandle::join);
     }
+}
+
+/// The reply of a node to a `MESH` command that shows something. Null if there is none.
+fn view(mesh: &Mesh, node: usize, view: &str) -> Value {
+    let reply = mesh.ask(node, &["MESH", view]).ok().and_then(|reply| reply.text());
+    reply.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+/// Holds back everything that one node sends to another, until the proxy is healed.
+fn cut(mesh: &Mesh, from: usize, to: usize) {
+    mesh.proxy.as_ref().expect("the mesh has a proxy").set(from, to, Weather { cut: true, ..Weather::default() });
+}
+
+fn heal(mesh: &Mesh) {
+    mesh.proxy.as_ref().expect("the mesh has a proxy").heal();
 }
 
 /// The entry of a node in the reply to `MESH NODES`.

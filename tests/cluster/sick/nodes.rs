@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
-use super::{TIMEOUT, Writer, entry, has_incident, has_problem, is_replaced, packed_and_spread};
+use super::{TIMEOUT, Writer, entry, has_incident, has_problem, is_replaced, packed_and_spread, view};
 use crate::mesh::{Mesh, Plan, until};
 use crate::proxy::Weather;
 
@@ -17,11 +15,6 @@ fn start(spread: &str) -> Mesh {
     let mesh = Mesh::of(Plan::of(NODES, 2).with_spread(spread).with_fixed_heads().with_faults(1));
     mesh.until_settled(0, TIMEOUT);
     mesh
-}
-
-fn view(mesh: &Mesh, node: usize, view: &str) -> Value {
-    let reply = mesh.ask(node, &["MESH", view]).ok().and_then(|reply| reply.text());
-    reply.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
 }
 
 /// Slows all links of a replica down, and waits until it is replaced and named.
