@@ -13,7 +13,7 @@ choose_parts "$@"
 
 build() {
   cargo_test --no-run --lib --test cluster --test differential || return
-  if is_chosen upgrade; then tests/released-binary.sh 0.4.0 && tests/released-binary.sh 0.5.0 || return; fi
+  if is_chosen upgrade; then tests/released-binary.sh 0.5.0 && tests/released-binary.sh 0.6.0 || return; fi
   if is_chosen cluster || is_chosen spread || is_chosen alone; then tests/programs/install.sh; fi
 }
 

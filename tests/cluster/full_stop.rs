@@ -12,7 +12,7 @@ use crate::backup::verify;
 use crate::client::Reply;
 use crate::fixture::{assert_serves_fixture, start_fixture};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::releases::{Release, V0_1, V0_2, V0_3, V0_4, V0_5};
+use crate::releases::{Release, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6};
 use crate::upgrade::{assert_exits_with, replace};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -96,6 +96,11 @@ fn the_prepared_transactions_of_0_4_0_end_whole_with_all_nodes_and_with_one_gone
 #[test]
 fn the_prepared_transactions_of_0_5_0_end_whole_with_all_nodes_and_with_one_gone() {
     assert_crashed_mesh_opens(V0_5);
+}
+
+#[test]
+fn the_prepared_transactions_of_0_6_0_end_whole_with_all_nodes_and_with_one_gone() {
+    assert_crashed_mesh_opens(V0_6);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use keyval_types::FeatureLevel;
 use crate::backup::verify;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::releases::V0_5;
+use crate::releases::V0_6;
 use crate::shards::set_spread;
 use crate::shift::{Bell, Shift};
 use crate::upgrade::replace;
@@ -101,8 +101,8 @@ fn settle(mesh: &Mesh, rounds: &[AtomicU64; NODES]) {
 
 #[test]
 #[ignore = "upgrade: make test-long"]
-fn no_transaction_is_lost_or_torn_by_an_upgrade_from_0_5_0_with_kills() {
-    let old = V0_5.binary();
+fn no_transaction_is_lost_or_torn_by_an_upgrade_from_0_6_0_with_kills() {
+    let old = V0_6.binary();
     let new = PathBuf::from(binary());
     let plan = Plan::of(NODES, 2).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__MESH__RANGES", "64");
     let mut mesh = Mesh::without_nodes(plan.with("KEYVAL__GROUPS__AUTO", "false"));

@@ -15,7 +15,7 @@ use crate::helm::{Helm, Manifest, NAMESPACE};
 use crate::support::{in_checkout, items, parse_yaml, run, text};
 
 const CHART: &str = "docker/kubernetes/chart";
-const RELEASES: [&str; 4] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const RELEASES: [&str; 5] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// The variables that an upgrade may add. Their settings are as new as they are, so no `extraEnv` has them already.
 const NEW_VARIABLES: [&str; 5] = [

@@ -261,6 +261,11 @@ released! {
     settings { MembershipSettings PortSettings }
 }
 
+// Added by 0.6.0.
+released! {
+    io::allocator { Usage anonymous_resident_bytes release_free_pages usage with_compact_allocations }
+}
+
 /// The released methods and associated constants that have been renamed since. A closure stands for a generic method.
 const _: fn() = || {
     use keyval::{archive, cli, io, keyspace, machines, messages, planted, resp, settings, sim, sites, types, wire};

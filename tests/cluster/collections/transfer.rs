@@ -16,8 +16,14 @@ use crate::fixture::unpack;
 use crate::mesh::{Mesh, binary};
 
 /// Made by `tests/fixtures/generate-collections.sh`.
-const FIXTURES: [&str; 5] =
-    ["feature-level-4", "0.2.0-collections", "0.3.0-collections", "0.4.0-collections", "0.5.0-collections"];
+const FIXTURES: [&str; 6] = [
+    "feature-level-4",
+    "0.2.0-collections",
+    "0.3.0-collections",
+    "0.4.0-collections",
+    "0.5.0-collections",
+    "0.6.0-collections",
+];
 
 /// The command that writes each kind of file, the one that loads it, and its name.
 const FILES: [(&[&str], &[&str], &str); 3] = [

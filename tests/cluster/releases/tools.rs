@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::data::{PATIENCE, ROUND_KEY, add_group, connect, fill, plan, play_round, run, start};
-use super::{Release, V0_1, V0_2, V0_3, V0_4, V0_5};
+use super::{Release, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6};
 use crate::backup::json;
 use crate::mesh::{Mesh, binary, until};
 use crate::shift::Shift;
@@ -158,7 +158,7 @@ fn the_tools_of_0_3_0_copy_every_type() {
 }
 
 #[test]
-#[ignore = "upgrade: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn the_tools_of_0_4_0_copy_every_type() {
     check_copies(&V0_4.binary(), &start(plan(3).with_spread("auto")), V0_4);
 }
@@ -171,10 +171,16 @@ fn the_tools_of_0_5_0_copy_every_type() {
 
 #[test]
 #[ignore = "upgrade: make test-long"]
-fn the_tools_of_this_build_copy_every_type_from_a_mesh_of_0_5_0() {
+fn the_tools_of_0_6_0_copy_every_type() {
+    check_copies(&V0_6.binary(), &start(plan(3).with_spread("auto")), V0_6);
+}
+
+#[test]
+#[ignore = "upgrade: make test-long"]
+fn the_tools_of_this_build_copy_every_type_from_a_mesh_of_0_6_0() {
     let mut source = Mesh::without_nodes(plan(1));
-    source.binary = V0_5.binary();
+    source.binary = V0_6.binary();
     source.add(0);
     source.until_well(0, 1, PATIENCE);
-    check_copies(current(), &source, V0_5);
+    check_copies(current(), &source, V0_6);
 }

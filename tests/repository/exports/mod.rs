@@ -19,7 +19,7 @@ use flate2::write::GzEncoder;
 use self::signatures::{Signatures, aliases, exports};
 use self::workspace::Workspace;
 
-const RELEASES: [&str; 2] = ["0.4.0", "0.5.0"];
+const RELEASES: [&str; 3] = ["0.4.0", "0.5.0", "0.6.0"];
 
 /// The members of 0.4.0 that 0.5.0 removed or changed, and that cannot come back. The changelog
 /// names them. Nothing that a later release had may be added.
