@@ -106,12 +106,13 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
         return Err(format!("{} has no embedded archive", arguments.directory.display()));
     }
     let archive = Embedded::reopen(&directory).map_err(|error| error.to_string())?;
+    let sharded = sharded_ranges(&arguments.directory)?;
     if !matches!(ExportOptions::default().format(file, Compatibility::default), Ok(ExportFormat::Lines)) {
         complain(format_args!("warning: {} will hold JSON Lines, the only format of --keys", file.display()));
     }
     let mut output = std::io::stdout().lock();
     let mut outlet = ExportWriter::open(file, false, &mut output).map_err(|error| error.to_string())?;
-    let (sharded, mut missing) = (sharded_ranges(&arguments.directory), 0);
+    let mut missing = 0;
     let read = |range| reader::Builder::default().build(range, Instant::default(), |each| archive.read(range, each));
     let read_whole = |range| read(range).ok().and_then(|(copy, keyspace)| copy.whole.then_some(keyspace));
     let ranges: Vec<RangeId> = archive.ranges().map_err(|error| error.to_string())?.into_keys().collect();
@@ -153,12 +154,16 @@ fn report_intents(range: RangeId, intents::Resolution { applied, undecidable }: 
 }
 
 /// The number of sharded ranges. Only the journal distinguishes them from the ranges of pinned databases.
-fn sharded_ranges(directory: &Path) -> usize {
-    let dictionary = journal::inspect(directory).ok().and_then(|kept| committed_dictionary(&kept.recovered).ok()?);
-    dictionary.map(|dictionary| dictionary.sharded_ranges()).unwrap_or_else(|| {
-        complain("the journal has no dictionary, so the keys of all databases are written as keys of database 0");
-        usize::MAX
-    })
+fn sharded_ranges(directory: &Path) -> Result<usize, String> {
+    let contents = journal::inspect(directory).map_err(|error| error.to_string());
+    let dictionary = contents.and_then(|contents| committed_dictionary(&contents.recovered));
+    match dictionary.and_then(|dictionary| dictionary.ok_or_else(|| "the journal has no dictionary".into())) {
+        Ok(dictionary) => Ok(dictionary.sharded_ranges()),
+        Err(why) => Err(format!(
+            "cannot tell to which databases the keys belong: {why}. If the journal is lost, copy {} from another node of the mesh",
+            journal::FILE
+        )),
+    }
 }
 
 fn read(arguments: &Arguments) -> Result<Dump, String> {

@@ -203,6 +203,11 @@ fn a_dropped_collection_stays_gone_in_an_archive_of_format_7_and_in_a_log() {
     assert_has_field_expiries("archive-7", &[("DBSIZE", "2"), ("SCARD copy", "2000"), ("SISMEMBER copy 2000", "1")]);
 }
 
+#[test]
+fn an_archive_of_format_8_opens_whole() {
+    assert_has_field_expiries("archive-8", &[("DBSIZE", "2"), ("SCARD copy", "2000")]);
+}
+
 /// Starts a node on a fixture of `tests/fixtures/generate-state.sh`, and checks the state that all of them have.
 fn open_state(fixture: &str) -> Mesh {
     let mut mesh = Mesh::without_nodes(pinned::plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));

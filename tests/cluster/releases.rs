@@ -5,6 +5,7 @@
 mod data;
 mod permissions;
 mod protocol;
+mod routes;
 mod tools;
 
 use std::fs;

@@ -180,6 +180,14 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const COMPRESSION: Self = Self::PARTIAL_FAILURES;
 
+    /// Part of level 13: the report of a follower's progress may say why it has failed.
+    #[doc(hidden)]
+    pub const FOLLOWER_FAILURES: Self = Self::SLOW_DISKS;
+
+    /// Part of level 13: an archive has the marks that keep older tools from misreading it.
+    #[doc(hidden)]
+    pub const MARKED_ARCHIVES: Self = Self::SLOW_DISKS;
+
     /// Lets nodes report how long their disks take to sync, and lets a full copy bypass a slow replica.
     #[doc(hidden)]
     pub const SLOW_DISKS: Self = Self(13);

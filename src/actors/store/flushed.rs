@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::errors;
-use keyval_engine::keyspace::RecordKey;
+use keyval_engine::keyspace::{RecordKey, readers};
 use keyval_machines::inspection::{flushed, take_flush_counts, trim_flushed};
 use keyval_messages::client::Reply;
 use keyval_messages::flushes::{FlushList, KeptFlush, MARK_BYTES};
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_messages::node::report::KeptFlushes;
 use keyval_types::{RangeId, Stamp};
-use keyval_wire::codec;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::flush_news::{RangeDeletion, head_of};
@@ -160,7 +159,7 @@ pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
             let page =
                 Worker::visit(&node, worker, move |it| it.read_flushed(RangeId(range), id, after.as_ref())).await;
             match page.flatten() {
-                Some(page) => Reply::bulk(codec::encode(&page)),
+                Some(page) => readers::encode_page(page, readers::FLUSHED_LEVEL),
                 None => Reply::error("ERR this node does not keep these keys any more"),
             }
         }

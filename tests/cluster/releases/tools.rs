@@ -23,16 +23,16 @@ fn command(program: &Path, words: &[&str], path: &Path, mesh: &Mesh) -> Command 
     command
 }
 
-fn tool(program: &Path, words: &[&str], path: &Path, mesh: &Mesh) -> Value {
+pub fn tool(program: &Path, words: &[&str], path: &Path, mesh: &Mesh) -> Value {
     json(&mut command(program, words, path, mesh))
 }
 
-fn current() -> &'static Path {
+pub fn current() -> &'static Path {
     Path::new(binary())
 }
 
 /// The number of keys and the digest of their values.
-fn contents(mesh: &Mesh) -> (u64, String) {
+pub fn contents(mesh: &Mesh) -> (u64, String) {
     let sum = tool(current(), &["ctl", "export"], Path::new("/dev/null"), mesh);
     (sum["keys"].as_u64().expect("a count"), sum["digest"].as_str().expect("a digest").to_owned())
 }
@@ -47,17 +47,17 @@ fn load(program: &Path, words: &[&str], path: &Path, target: &Mesh) {
     tool(program, words, path, target);
 }
 
-struct Mirror(Child);
+pub struct Mirror(Child);
 
 impl Mirror {
-    fn start(program: &Path, source: &Mesh, target: &Mesh) -> Self {
+    pub fn start(program: &Path, source: &Mesh, target: &Mesh) -> Self {
         let to = format!("redis://{}", target.nodes[0].client);
         let mut command = Command::new(program);
         command.args(["mirror", "--at", &source.nodes[0].client, "--to", &to, "--cut-over-timeout", "100s"]);
         Self(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("it starts"))
     }
 
-    fn cut_over(mut self) {
+    pub fn cut_over(mut self) {
         kill_process(Pid::from_child(&self.0), Signal::USR1).expect("the mirror runs");
         until("the mirror ends", PATIENCE, || self.0.try_wait().expect("it is our child").is_some());
         assert!(self.0.wait().expect("it has ended").success());

@@ -20,12 +20,13 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_messages::changes;
-use keyval_types::{Epoch, RangeId};
+use keyval_types::{Epoch, FeatureLevel, RangeId};
 use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, StorageBackend};
 
@@ -109,6 +110,8 @@ pub struct Embedded {
     open_overlay: Option<Opener>,
     sizes: Sizes,
     readers: Readers,
+    /// Whether the mesh is known to have committed feature level 13.
+    is_marked: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -217,7 +220,15 @@ impl Embedded {
     }
 
     fn new(place: String, sizes: Sizes, open: Opener) -> Self {
-        Self { place, open, open_overlay: None, sizes, readers: Readers::default(), state: Mutex::default() }
+        Self {
+            place,
+            open,
+            open_overlay: None,
+            sizes,
+            readers: Readers::default(),
+            is_marked: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
     }
 
     #[cfg(test)]
@@ -363,12 +374,16 @@ fn open_overlays_or_empty(directory: &Path) -> Result<Files, DatabaseError> {
 }
 
 impl Archive for Embedded {
+    fn set_feature_level(&self, level: FeatureLevel) {
+        self.is_marked.fetch_or(level >= FeatureLevel::MARKED_ARCHIVES, Ordering::Relaxed);
+    }
+
     fn append(&self, records: &[Record]) -> Result<(), ArchiveError> {
         if records.is_empty() {
             return Ok(());
         }
         let state = &mut *self.state();
-        self.with_locked(state, |opened| opened.append(records))?;
+        self.with_locked(state, |opened| opened.append(records, self.is_marked.load(Ordering::Relaxed)))?;
         state.failure = None;
         Ok(())
     }

@@ -58,6 +58,7 @@ pub struct Postgres {
     node: i64,
     mesh: OnceLock<String>,
     may_migrate: AtomicBool,
+    may_mark: AtomicBool,
     access: Access,
     writer: Mutex<Writer>,
     append_deadline: Deadline,
@@ -85,6 +86,7 @@ impl Postgres {
             node: node.0.cast_signed(),
             mesh: OnceLock::new(),
             may_migrate: AtomicBool::new(false),
+            may_mark: AtomicBool::new(false),
             access: Access::Write,
             writer: Mutex::default(),
             append_deadline: Deadline::default(),
@@ -128,8 +130,10 @@ impl Postgres {
         let mut writer = lock(&self.writer);
         let Self { ref endpoint, node, access, .. } = *self;
         let (mesh, may_migrate) = (self.mesh(), self.may_migrate.load(Ordering::Relaxed));
-        let result =
-            deadline.attempt(|limit| work(&mut writer, &Context { endpoint, node, mesh, may_migrate, access, limit }));
+        let may_mark = self.may_mark.load(Ordering::Relaxed);
+        let result = deadline.attempt(|limit| {
+            work(&mut writer, &Context { endpoint, node, mesh, may_migrate, may_mark, access, limit })
+        });
         self.has_tables.fetch_or(result.is_ok(), Ordering::Relaxed);
         result.map_err(|fault| fault.at(self.place()))
     }
@@ -226,6 +230,7 @@ impl Archive for Postgres {
 
     fn set_feature_level(&self, level: FeatureLevel) {
         self.may_migrate.fetch_or(level >= FeatureLevel::REJOINING, Ordering::Relaxed);
+        self.may_mark.fetch_or(level >= FeatureLevel::MARKED_ARCHIVES, Ordering::Relaxed);
     }
 
     fn stale_ranges(&self) -> Result<Vec<RangeId>, ArchiveError> {

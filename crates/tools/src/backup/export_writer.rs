@@ -40,6 +40,7 @@ impl<'a> ExportWriter<'a> {
     /// # Errors
     /// When the file cannot be written.
     pub fn put(&mut self, database: Database, keyspace: &Keyspace) -> Result<(), Failure> {
+        extract::check_types(keyspace)?;
         let keys = extract::keys(keyspace).inspect(|key| self.sum.add(key));
         for part in keys.map(with_importable_expiry).flat_map(Key::into_parts) {
             let part = KeyPart { database, ..part };

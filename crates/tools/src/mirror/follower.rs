@@ -87,6 +87,8 @@ pub struct Follower<'a> {
     libraries: Option<Code>,
     /// The search indexes that the target was last given.
     indexes: Vec<IndexDefinition>,
+    /// Those indexes as the target listed them afterwards. An older release may use other words.
+    listed_indexes: Vec<IndexDefinition>,
     repairs: Vec<Repair>,
     client_writes: u64,
     /// Why a part of the last round failed.
@@ -124,6 +126,7 @@ impl<'a> Follower<'a> {
             refusals: BTreeMap::new(),
             libraries: None,
             indexes: Vec::new(),
+            listed_indexes: Vec::new(),
             repairs: Vec::new(),
             client_writes: 0,
             trouble: None,
@@ -477,10 +480,21 @@ impl<'a> Follower<'a> {
     fn copy_indexes(&mut self) -> Result<()> {
         let Some(theirs) = self.source.server.indexes()? else { return Ok(()) };
         let target = &mut self.target.server;
-        let ours = target.indexes()?.unwrap_or_else(|| self.indexes.clone());
+        let mut ours = target.indexes()?.unwrap_or_else(|| self.indexes.clone());
+        for index in &mut ours {
+            let is_as_listed = |listed: &IndexDefinition| listed.db == index.db && listed.arguments == index.arguments;
+            if self.listed_indexes.iter().any(is_as_listed)
+                && let Some(given) = self.indexes.iter().find(|given| given.has_name_of(index))
+            {
+                index.arguments.clone_from(&given.arguments);
+            }
+        }
         let copied = indexes::synchronize(&theirs, &ours, &mut |database, command| target.try_call(database, command))?;
         if let Err(why) = copied {
             return target.excuse_indexes(why);
+        }
+        if theirs != self.indexes || theirs != ours {
+            self.listed_indexes = target.indexes()?.unwrap_or_default();
         }
         self.indexes = theirs;
         Ok(())

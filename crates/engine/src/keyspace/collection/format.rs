@@ -59,6 +59,11 @@ impl Kind {
         }
     }
 
+    /// Whether this release knows the data type of a collection key's stored value.
+    pub(in crate::keyspace) fn is_known(value: &[u8]) -> bool {
+        value.first().is_some_and(|first| usize::from(first & !(HEADER_BIT | EXPIRIES_BIT)) < Self::ALL.len())
+    }
+
     /// Reads the data type from the first byte of a collection key's stored value.
     #[inline]
     pub(in crate::keyspace) fn of_value(value: &[u8]) -> Self {

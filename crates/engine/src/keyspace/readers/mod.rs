@@ -18,19 +18,31 @@ mod unpacking;
 
 use bytes::Bytes;
 use keyval_messages::chain::ChangeRef;
+use keyval_messages::client::Reply;
 use keyval_messages::collections::{dropped_by, is_packed_with_expiries};
+use keyval_messages::follow::FollowReply;
 use keyval_types::{FeatureLevel, RangeId};
+use keyval_wire::codec;
 
 pub use self::downgrade::{Downgrade, Page};
-pub use self::unpacking::{unpack_changes, unpack_update};
+pub(crate) use self::unpacking::unpack_changes;
+pub use self::unpacking::unpack_update;
 use super::collection::{CollectionId, DEFERRED_WRITES, Stored, bit_log};
-use super::{Keyspace, Kind, Ledger};
+use super::{Entry, Keyspace, Kind, Ledger};
 use crate::values::stream;
 
 const _: () = assert!(
     FeatureLevel::HIGHEST.0 == 13,
     "add the new level's records to `level_of`, and rewrite them in `Downgrade` and `updates::Reader`"
 );
+
+/// The level for which flushed keys are read. Their readers state none, and this is the level of the first.
+pub const FLUSHED_LEVEL: FeatureLevel = DEFERRED_WRITES;
+
+/// The reply that takes a page of records out of a node, in the forms that a reader of this level knows.
+pub fn encode_page(page: FollowReply, level: FeatureLevel) -> Reply {
+    Reply::bulk(codec::encode(&FollowReply { changes: unpack_changes(page.changes, level), ..page }))
+}
 
 /// How this build's readers name a range.
 pub fn range_name(range: RangeId) -> Bytes {
@@ -120,6 +132,11 @@ fn level_of_element(id: CollectionId, subkey: &[u8]) -> FeatureLevel {
         Kind::Stream if stream::is_redis_8_element(subkey) => FeatureLevel::REDIS_8,
         kind => level_of_kind(kind),
     }
+}
+
+/// Whether this release knows the type of a key. It would read any other as an empty string.
+pub fn has_known_type(entry: Entry<'_>) -> bool {
+    !entry.is_collection || Kind::is_known(entry.raw_value.slice())
 }
 
 /// Whether a change puts or deletes a tombstone, or a record of a Bloom filter's log.

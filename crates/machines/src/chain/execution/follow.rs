@@ -77,17 +77,16 @@ pub(super) fn follow_reply(
     // A head of release 0.4.0 may have sent this follower tombstones or logs, which would go stale.
     let place = place.filter(|place| !is_older || known.is_some() || !source.had_deferred_records(place.applied));
     let at_cut = known.and_then(|follower| follower.at_cut);
-    let mut reply = match source.reply(place, last, at_cut.as_ref(), ctx.shared.limits.chunk_bytes) {
+    let reply = match source.reply(place, last, at_cut.as_ref(), ctx.shared.limits.chunk_bytes) {
         Ok(reply) => reply,
         Err(unsupported) => return Reply::error(unsupported.to_string()),
     };
-    reply.changes = readers::unpack_changes(reply.changes, level);
     if is_older {
         let at_cut = at_cut.filter(|(stamp, _)| stamp.sequence > reply.place.applied.sequence);
         let follower = OlderFollower { level, position: reply.place.clone(), last_seen: ctx.instant(), at_cut };
         replication.older_followers(ctx).add(range, follower);
     }
-    Reply::bulk(codec::encode(&reply))
+    readers::encode_page(reply, level)
 }
 
 /// A range, as a follower of some feature level sees it.

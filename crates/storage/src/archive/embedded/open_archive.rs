@@ -255,10 +255,10 @@ impl OpenArchive {
 
 /// Appending. Small appends collect in the write-ahead log until it is full.
 impl OpenArchive {
-    /// Applies the records atomically and durably.
-    pub fn append(&mut self, records: &[Record]) -> Result<(), Fault> {
+    /// Applies the records atomically and durably. `is_marked` says that the mesh has feature level 13.
+    pub fn append(&mut self, records: &[Record], is_marked: bool) -> Result<(), Fault> {
         let fences = self.validate(records)?;
-        self.raise_format(records)?;
+        self.raise_format(records, is_marked)?;
         let bytes = records.iter().map(|record| record.changes.bytes()).sum::<usize>();
         if let Some(wal) = self.wal.as_mut().filter(|_| bytes <= self.sizes.wal_entry) {
             let wal_entry = WalEntry::of(records);
@@ -275,12 +275,12 @@ impl OpenArchive {
 
     /// Durably raises the stored format before a change is written that an older version would
     /// misread, or take for corruption.
-    fn raise_format(&mut self, records: &[Record]) -> Result<(), Fault> {
+    fn raise_format(&mut self, records: &[Record], is_marked: bool) -> Result<(), Fault> {
         if self.format == NEWEST_FORMAT {
             return Ok(());
         }
         let segments = records.iter().flat_map(|record| record.changes.segments());
-        let needed = segments.map(store::format_of).fold(self.format, u64::max);
+        let needed = if is_marked { NEWEST_FORMAT } else { segments.map(store::format_of).fold(self.format, u64::max) };
         if needed > self.format {
             store::change(&self.store, |transaction| {
                 transaction.open_table(META)?.insert("format", needed)?;

@@ -32,7 +32,11 @@ const DATA_TYPES_FORMAT: u64 = 6;
 
 /// The format once it has stored a packed hash with expiries, or the drop of a collection. Releases
 /// up to 0.5.0 cannot open it.
-pub const NEWEST_FORMAT: u64 = 7;
+const LEVEL_12_FORMAT: u64 = 7;
+
+/// The format once the mesh has feature level 13. Its records are the same. But the releases up to
+/// 0.6.0 cannot read the dictionary then, and their `dump` would put all keys into database 0.
+pub const NEWEST_FORMAT: u64 = 8;
 
 /// The first format, whose checksum over redb's keys (see `entry_key_sum`) is not usable.
 const FIRST_FORMAT: u64 = 1;
@@ -230,7 +234,7 @@ fn is_known(format: u64) -> bool {
 pub fn format_of(encoded: ChangeSegment<'_>) -> u64 {
     let of_change = |change: ChangeRef<'_>| match change {
         _ if !change.needs_data_types() => STRINGS_FORMAT,
-        _ if needs_level_12(change) => NEWEST_FORMAT,
+        _ if needs_level_12(change) => LEVEL_12_FORMAT,
         _ => DATA_TYPES_FORMAT,
     };
     match encoded {

@@ -480,7 +480,7 @@ fn an_unknown_format_is_left_alone() {
     transaction.commit().expect("works");
     drop(store);
     let error = disk.open().expect_err("it cannot be read");
-    assert_eq!(error, ArchiveError::OtherFormat { place: "made up".into(), found: 99, known: 7 });
+    assert_eq!(error, ArchiveError::OtherFormat { place: "made up".into(), found: 99, known: 8 });
 }
 
 /// An archive whose last appends are only in the write-ahead log, and its expected contents.

@@ -116,8 +116,10 @@ pub struct Append<'a> {
     pub expected: &'a mut Expected,
     /// Whether this node's copies have format 3.
     pub is_migrated: &'a mut bool,
-    /// Whether this connection has recorded format 4, or found that it must not.
-    pub has_newest_format: &'a mut bool,
+    /// Whether the database has format 4. None until this connection has tried to record that.
+    pub has_newest_format: &'a mut Option<bool>,
+    /// Whether all nodes of the mesh know [`Row::format_notice`].
+    pub may_mark: bool,
 }
 
 impl Append<'_> {
@@ -129,9 +131,8 @@ impl Append<'_> {
             schema::migrate(self.transaction, self.node, self.mesh)?;
             *self.is_migrated = true;
         }
-        if !*self.has_newest_format && plans.values().any(|plan| has_packed_expiries(&plan.changes)) {
-            schema::record_format(self.transaction, self.mesh, schema::FORMAT)?;
-            *self.has_newest_format = true;
+        if self.has_newest_format.is_none() && plans.values().any(|plan| has_packed_expiries(&plan.changes)) {
+            *self.has_newest_format = Some(schema::record_format(self.transaction, self.mesh, schema::FORMAT)?);
         }
         let destinations = self.write_copies(&plans)?;
         let cleared = destinations.iter().filter(|(_, changes)| changes.reset);
@@ -140,6 +141,9 @@ impl Append<'_> {
         for (to, changes) in destinations {
             if to.has_extended_rows && !changes.dropped.is_empty() {
                 drop_collections(self.transaction, to.copy, &changes.dropped)?;
+            }
+            if self.may_mark && *self.has_newest_format == Some(false) && has_packed_expiries(changes) {
+                rows.puts.push(Row::format_notice(to.copy));
             }
             for (key, effect) in &changes.keys {
                 if !*self.is_migrated && self.try_plain_row(to, key, effect)? {

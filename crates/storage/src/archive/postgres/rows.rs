@@ -11,6 +11,7 @@
 //! | `S`, `C` | hash of a key | a string, a collection |
 //! | `E` | hash of an element key | an element |
 //! | `K`, `L` | hash of a key, of an element key | the key itself |
+//! | `4` | nothing | nothing: the copy has rows of format 4 |
 //!
 //! A long key has a row of its own, because a key and a value of 512 MiB each would not fit in one message.
 //! The extended row with an empty `key` is the marker that `schema` describes.
@@ -29,6 +30,8 @@ const MAX_SHORT_KEY: usize = 2048;
 
 /// A key longer than `MAX_SHORT_KEY` fits the index if it compresses well, but one longer than this never does.
 const MAX_COMPRESSED_KEY: usize = 1 << 20;
+
+const FORMAT_NOTICE: &[u8] = b"4";
 
 /// Stands for "no expiry" in a checksum.
 pub const NO_EXPIRY: i64 = 0x5A5A_5A5A_5A5A_5A5A;
@@ -72,6 +75,11 @@ pub struct Row {
 impl Row {
     pub fn new(copy: i64, key: Bytes, value: &Value) -> Self {
         Self { copy, key, value: value.data.clone(), expires: value.expires_ms.map(u64::cast_signed) }
+    }
+
+    /// The row that makes the releases up to 0.6.0 refuse a copy, because they do not know its tag.
+    pub fn format_notice(copy: i64) -> Self {
+        Self::without_value(-copy, Bytes::from_static(FORMAT_NOTICE), None)
     }
 
     fn without_value(copy: i64, key: Bytes, expires_ms: Option<u64>) -> Self {
@@ -170,6 +178,9 @@ impl Decoder {
         let value = Value { data: row.value, expires_ms: row.expires.map(i64::cast_unsigned) };
         if row.copy > 0 {
             return Ok(Some(Change::Put(row.key, value)));
+        }
+        if row.key == FORMAT_NOTICE {
+            return Ok(None);
         }
         let tag = TAGS.iter().find(|tag| row.key.first() == Some(&tag.byte)).ok_or("a row has an unknown tag")?;
         let name = (row.key.slice(1..), tag.is_element);

@@ -10,7 +10,8 @@
 //!
 //! At level 3 each node deletes its markers and counts the rows of both kinds.
 //!
-//! Format 4 has the same rows. It says that one may hold a packed hash with expiries.
+//! Format 4 has the same rows. It says that one may hold a packed hash with expiries. If the database must keep
+//! a lower number, each copy with such a row says so itself, from feature level 13 on (`Row::format_notice`).
 
 use std::time::Duration;
 
@@ -87,7 +88,7 @@ pub fn migrate(transaction: &Transaction<'_>, node: i64, mesh: &str) -> Result<(
         WHERE copy = ANY(ARRAY(SELECT -copy FROM keyval_copies WHERE node = $1 AND keys IS NULL)) AND key = ''";
     transaction.execute(delete_markers, &[(&node, Type::INT8)])?;
     count_rows(transaction, node)?;
-    record_format(transaction, mesh, FORMAT_WITH_EXTENDED_ROWS)
+    record_format(transaction, mesh, FORMAT_WITH_EXTENDED_ROWS).map(drop)
 }
 
 fn count_rows(transaction: &Transaction<'_>, node: i64) -> Result<(), Fault> {
@@ -101,12 +102,12 @@ fn count_rows(transaction: &Transaction<'_>, node: i64) -> Result<(), Fault> {
 }
 
 /// Records a format, which makes older builds refuse the database. The number stays as it is while another mesh has copies,
-/// because that mesh may still run such a build.
-pub fn record_format(transaction: &Transaction<'_>, mesh: &str, format: u64) -> Result<(), Fault> {
+/// because that mesh may still run such a build. Returns whether the database has the format now.
+pub fn record_format(transaction: &Transaction<'_>, mesh: &str, format: u64) -> Result<bool, Fault> {
     let is_allowed = "SELECT has_table_privilege('keyval_format', 'UPDATE')
         AND NOT EXISTS (SELECT FROM keyval_copies WHERE mesh < $1 OR mesh > $1)";
     if read_format(transaction)? < format && transaction.query_one(is_allowed, &[(&mesh, Type::TEXT)])?.get(0) {
         transaction.run_script(&format!("UPDATE keyval_format SET format = {format} WHERE format < {format}"))?;
     }
-    Ok(())
+    Ok(read_format(transaction)? >= format)
 }

@@ -24,6 +24,8 @@ pub struct Context<'a> {
     pub mesh: &'a str,
     /// Whether the mesh is known to have committed feature level 3.
     pub may_migrate: bool,
+    /// Whether it is known to have committed feature level 13.
+    pub may_mark: bool,
     pub access: Access,
     pub limit: Duration,
 }
@@ -40,15 +42,15 @@ struct Link {
     connection: Connection,
     /// Whether this node's copies have format 3. Kept per connection, because a promoted standby may have lost the migration.
     is_migrated: bool,
-    has_newest_format: bool,
+    has_newest_format: Option<bool>,
 }
 
 impl Writer {
     pub fn append(&mut self, context: &Context<'_>, batch: &RecordsByRange<'_>) -> Result<(), Fault> {
-        let Context { node, mesh, access, limit, .. } = *context;
+        let Context { node, mesh, access, limit, may_mark, .. } = *context;
         self.with_link(context, |Link { connection, is_migrated, has_newest_format }, expected| {
             connection.transaction(access, limit, |transaction| {
-                Append { transaction, node, mesh, expected, is_migrated, has_newest_format }.write(batch)
+                Append { transaction, node, mesh, expected, is_migrated, has_newest_format, may_mark }.write(batch)
             })?;
             batch.ranges().for_each(|range| expected.commit(range));
             Ok(())
@@ -116,6 +118,6 @@ impl Writer {
             copies::of_node(transaction, context.node)
         })?;
         self.expected.get_or_insert_with(|| Expected::new(found));
-        Ok(Link { connection, is_migrated: false, has_newest_format: false })
+        Ok(Link { connection, is_migrated: false, has_newest_format: None })
     }
 }

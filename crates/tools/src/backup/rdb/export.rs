@@ -114,6 +114,7 @@ fn write_range(
     sum: &mut Sum,
 ) -> Result<(), ExportError> {
     let now = wall_ms();
+    extract::check_types(keyspace)?;
     for key in extract::keys(keyspace).filter_map(|key| key.without_expired(now)) {
         sum.add(&key);
         let header = Key { database, name: key.name.clone(), expires_ms: key.expires_ms };
