@@ -20,6 +20,8 @@ pub struct State {
     /// How many requests it has refused for their checksums.
     pub refused: usize,
     pub metadata_requests: usize,
+    /// The number of objects and prefixes in all its listings.
+    pub listed: usize,
     /// The sum of the objects that were uploaded in one request, and how many replaced another.
     pub uploaded_bytes: usize,
     pub overwrites: usize,
@@ -95,11 +97,11 @@ fn read_request(stream: &TcpStream) -> io::Result<Request> {
 }
 
 impl State {
-    fn list(&self, query: &str) -> String {
-        let prefix =
-            query.split('&').find_map(|pair| pair.strip_prefix("prefix=")).unwrap_or_default().replace("%2F", "/");
+    fn list(&mut self, query: &str) -> String {
+        let parameter = |name| query.split('&').find_map(|pair| pair.strip_prefix(name)).unwrap_or_default();
+        let [prefix, start] = ["prefix=", "start-after="].map(|name| parameter(name).replace("%2F", "/"));
         let entry = |(path, object): (&String, &Vec<u8>)| {
-            let rest = path.strip_prefix("/bucket/")?.strip_prefix(&prefix)?;
+            let rest = path.strip_prefix("/bucket/").filter(|name| *name > start.as_str())?.strip_prefix(&prefix)?;
             Some(match rest.split_once('/') {
                 Some((folder, _)) => format!("<CommonPrefixes><Prefix>{prefix}{folder}/</Prefix></CommonPrefixes>"),
                 None => format!(
@@ -109,6 +111,7 @@ impl State {
             })
         };
         let entries: std::collections::BTreeSet<String> = self.objects.iter().filter_map(entry).collect();
+        self.listed += entries.len();
         format!("<ListBucketResult>{}</ListBucketResult>", String::from_iter(entries))
     }
 

@@ -187,15 +187,41 @@ fn scheduled_and_continuous_backups_go_without_checksums_where_a_store_refuses_t
     }
 }
 
-#[test]
-fn a_continuous_backup_uploads_each_byte_once_and_overwrites_nothing() {
+fn start_continuous() -> Setup {
     let mock = Mock::start();
     let backup = [("SCHEDULE", "@yearly"), ("TARGET", "s3://bucket"), ("CONTINUOUS", "true")];
     let mut plan = Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16");
     plan = backup.iter().fold(plan, |plan, (key, value)| plan.with(&format!("KEYVAL__BACKUP__{key}"), value));
     plan = ENDPOINTS.iter().fold(plan, |plan, name| plan.with(name, &mock.url));
     plan = KEYS.iter().fold(plan, |plan, (name, value)| plan.with(name, value));
-    let setup = Setup { mesh: Mesh::of(plan), mock };
+    Setup { mesh: Mesh::of(plan), mock }
+}
+
+#[test]
+fn a_node_that_resumes_a_long_log_lists_only_its_end() {
+    const OLD_SEGMENTS: u64 = 5_000;
+    let mut setup = start_continuous();
+    let segments = |mock: &Mock| mock.state().objects.keys().filter(|path| path.ends_with(".log")).count();
+    until("the log has begun", Duration::from_secs(60), || segments(&setup.mock) > 0);
+    setup.mesh.kill(0);
+    let first = setup.mock.state().objects.keys().find(|path| path.ends_with(".log")).cloned().expect("a segment");
+    let (folder, name) = first.rsplit_once('/').expect("a path");
+    let start_ms: u64 = name[..13].parse().expect("a time");
+    for second in 1..=OLD_SEGMENTS {
+        let path = format!("{folder}/{}-00000000.log", start_ms - second * 1_000);
+        setup.mock.state().objects.insert(path, vec![0]);
+    }
+    let before = segments(&setup.mock);
+    setup.mock.state().listed = 0;
+    setup.mesh.restart(0);
+    until("the log goes on", Duration::from_secs(60), || segments(&setup.mock) > before);
+    let listed = setup.mock.state().listed;
+    assert!((1..500).contains(&listed), "{listed} objects were listed");
+}
+
+#[test]
+fn a_continuous_backup_uploads_each_byte_once_and_overwrites_nothing() {
+    let setup = start_continuous();
     for key in ["first", "second", "third"] {
         setup.mesh.ask(0, &["SET", key, "1"]).expect("a reply");
         let has_key = |object: &Vec<u8>| object.windows(key.len()).any(|bytes| bytes == key.as_bytes());

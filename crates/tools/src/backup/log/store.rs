@@ -16,6 +16,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
+use keyval_os::clock::wall_ms;
 use keyval_types::MeshId;
 
 use super::segment::{End, Fault, Header, MAX_HEADER_BYTES, Name, Reader};
@@ -42,7 +43,11 @@ const MAX_WAITING_CHUNKS: usize = 16;
 /// Retention keeps the segments from this long before a backup, because two nodes' clocks may have dated them.
 const RETENTION_MARGIN_MS: u64 = 10_000;
 
+/// How far back the first listing for the end of a log reaches. Each further one reaches four times as far.
+const FIRST_LOOKBACK_MS: u64 = 60_000;
+
 pub struct Store {
+    pub mesh: MeshId,
     location: Target,
     backend: Backend,
     /// Read once, before the first listing, so that it describes nothing newer than any listing.
@@ -85,7 +90,14 @@ impl Store {
             Target::Folder(folder) => Backend::Folder(folder.clone()),
             Target::Objects(place) => Backend::Objects(Box::new(Objects::for_job(place, cancellation)?)),
         };
-        Ok(Self { location, backend, end: OnceCell::new(), names: OnceCell::new(), read_ahead: RefCell::default() })
+        Ok(Self {
+            mesh,
+            location,
+            backend,
+            end: OnceCell::new(),
+            names: OnceCell::new(),
+            read_ahead: RefCell::default(),
+        })
     }
 
     /// Whether a segment is stored only once it has ended.
@@ -189,7 +201,24 @@ impl Store {
 
     /// The state at the end of the newest segment that has a header, as the header of its successor.
     pub fn tip(&self) -> Result<Option<Header>, Failure> {
-        for name in self.names()?.iter().copied().rev() {
+        let mut lookback_ms = FIRST_LOOKBACK_MS;
+        while let (Backend::Objects(objects), None) = (&self.backend, self.names.get())
+            && let Some(start_ms) = wall_ms().checked_sub(lookback_ms)
+        {
+            let files = objects.file_names_after(&Name { start_ms, nonce: 0 }.to_string())?;
+            let mut names: Vec<Name> = files.iter().filter_map(|file| Name::parse(file)).collect();
+            names.extend(self.unfinished().map(|(name, _)| name).filter(|name| name.start_ms > start_ms));
+            names.sort_unstable();
+            if let Some(tip) = self.tip_among(&names)? {
+                return Ok(Some(tip));
+            }
+            lookback_ms *= 4;
+        }
+        self.tip_among(self.names()?)
+    }
+
+    fn tip_among(&self, names: &[Name]) -> Result<Option<Header>, Failure> {
+        for name in names.iter().copied().rev() {
             let bytes = self.read(name, None)?.unwrap_or_default();
             let Ok(Some((mut state, mut reader))) = Reader::open(&bytes) else { continue };
             // The log goes on from before any damage.

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::backup::log::LOG_PREFIX;
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use keyval_types::MeshId;
 use object_store::path::Path as Name;
@@ -56,6 +57,14 @@ impl Objects {
     /// The objects directly under this place.
     pub fn file_names(&self) -> Result<Vec<String>, Failure> {
         let objects = self.list(&self.place)?.objects;
+        Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
+    }
+
+    /// The objects under this place whose names sort after `file`.
+    pub fn file_names_after(&self, file: &str) -> Result<Vec<String>, Failure> {
+        let prefix = self.place.prefixes().swap_remove(0);
+        let objects = self.store.list_with_offset(Some(&prefix), &self.place.object(file));
+        let objects: Vec<_> = self.request(objects.try_collect())?.unwrap_or_default();
         Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
     }
 
