@@ -167,6 +167,8 @@ mod tests {
             "ctl backup",
             "ctl backup list",
             "restore d --before soon",
+            "restore d --save e",
+            "restore --flushed --exact",
             "mirror --to b --verify --replace",
             "ctl conquer",
             "node --set nothing",

@@ -71,6 +71,19 @@ impl TlsArguments {
         Ok(files.into_iter().filter_map(|(key, file)| Some((key.to_owned(), file.clone()?))).collect())
     }
 
+    /// The flags as they would be typed, each before its value.
+    #[doc(hidden)]
+    pub fn to_flags(&self) -> Vec<&str> {
+        let values = [
+            ("--cacert", &self.tls_ca),
+            ("--cert", &self.tls_cert),
+            ("--key", &self.tls_key),
+            ("--tls-name", &self.tls_name),
+        ];
+        let given = values.into_iter().filter_map(|(flag, value)| Some([flag, value.as_deref()?]));
+        self.tls.then_some("--tls").into_iter().chain(given.flatten()).collect()
+    }
+
     fn has_files(&self) -> bool {
         path(&self.tls_ca).or(path(&self.tls_cert)).is_some()
     }

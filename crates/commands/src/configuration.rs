@@ -101,6 +101,14 @@ pub(crate) fn is_parameter(name: &str) -> bool {
     parameters::all().any(|parameter| parameter.names().any(|known| known == name))
 }
 
+/// The value with which `CONFIG SET` undoes its change of a parameter.
+#[doc(hidden)]
+pub fn unset_value(name: &str) -> &'static str {
+    parameters::all()
+        .find(|parameter| parameter.names().any(|known| known == name))
+        .map_or("default", |parameter| parameter.unset_value())
+}
+
 fn is_secret(name: &str) -> bool {
     name.ends_with("password") || name.ends_with("secret")
 }

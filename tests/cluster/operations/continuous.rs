@@ -3,7 +3,6 @@
 mod host;
 mod model;
 mod recency;
-mod recipes;
 mod restore_points;
 
 use std::process::Command;
@@ -158,7 +157,9 @@ fn the_log_goes_on_after_a_total_crash_and_leaves_out_a_cache() {
     assert!(!commands.contains("mesh|log") && !commands.contains("mesh|follow"), "{commands}");
 
     let other = start(small(1));
-    let restored = tool(&other.nodes[0].client, &["restore", target, "--to", "latest"]).unwrap();
+    let latest = ["restore", target, "--to", "latest", "--accept-gaps"];
+    assert!(tool(&other.nodes[0].client, &latest[..4]).unwrap_err().contains("after the mesh lost keys"));
+    let restored = tool(&other.nodes[0].client, &latest).unwrap();
     assert!(restored["keys"] == 2 && restored["warnings"].to_string().contains("backup.skip"), "{restored}");
     let refusal = tool(&other.nodes[0].client, &["restore", target, "--over", "--to", "2020-01-01"]).unwrap_err();
     assert!(refusal.contains("the nearest later time"), "{refusal}");

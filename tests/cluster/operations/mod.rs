@@ -9,6 +9,7 @@ mod incidents;
 mod lost_keys;
 mod mirror;
 mod online_settings;
+mod recipes;
 mod scheduled_backups;
 mod secret_rotation;
 pub mod stored;

@@ -12,7 +12,11 @@ use super::connect;
 pub type Contents = BTreeMap<(Option<u8>, Bytes), Vec<String>>;
 
 pub fn contents(address: &str, databases: &[u8]) -> Contents {
-    let client = &mut connect(address);
+    contents_of(&mut connect(address), databases)
+}
+
+/// Leaves the client in the last of the databases.
+pub fn contents_of(client: &mut Client, databases: &[u8]) -> Contents {
     let libraries = list(client, &[b"FUNCTION", b"LIST", b"WITHCODE"]);
     let sources = sorted(libraries.iter().map(|library| text(field(library, "library_code"))));
     let mut contents = Contents::from([((None, "libraries".into()), sources)]);

@@ -219,6 +219,15 @@ impl Parameter {
         std::iter::once(self.name.to_owned()).chain(alias)
     }
 
+    /// The value that undoes a change.
+    pub fn unset_value(&self) -> &'static str {
+        match self.kind {
+            Kind::Remembered(default, _) => default,
+            _ if self.name == "notify-keyspace-events" => "",
+            _ => "default",
+        }
+    }
+
     /// Whether `CONFIG GET` leaves it out.
     pub fn is_secret(&self) -> bool {
         matches!(self.kind, Kind::Fixed(None, _))

@@ -6,6 +6,7 @@ use super::{View, describe, json_reply, text};
 use keyval_control::backups::describe_time;
 use keyval_control::incidents::{IncidentDetails, IncidentList, IncidentStatus, Reporter};
 use keyval_messages::client::Reply;
+use keyval_messages::events::EventKind;
 use keyval_messages::status::Problem;
 
 /// Status shows this many losses: failures first, then the largest flushes.
@@ -24,6 +25,11 @@ pub(super) fn details(view: &View<'_>, id: &[u8]) -> Result<IncidentDetails, Str
 /// The flushes and the failures that have lost data, if they are open or have ended recently.
 pub fn recent_losses(view: &View<'_>) -> Vec<IncidentStatus> {
     reporter(view).map(|reporter| reporter.recent_losses()).unwrap_or_default()
+}
+
+pub(super) fn last_loss_ms(view: &View<'_>) -> Option<u64> {
+    let last = view.chronicle.events().rfind(|recorded| recorded.event.kind == EventKind::RangesLost)?;
+    Some(last.wall_ms)
 }
 
 /// The `notices` of `MESH STATUS`.

@@ -41,6 +41,8 @@ use keyval_messages::ownership::{NodeDescriptor, Order};
 use keyval_messages::status::{ArchiveCheck, Problem, Status, TlsStatus, Verification};
 use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 
+#[doc(hidden)]
+pub use crate::configuration::unset_value;
 pub use describe::{locate, map, nodes};
 #[doc(hidden)]
 pub use dropping::{MapReplicas, drop_warning};
@@ -249,6 +251,7 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
                 followers,
                 notices: [&incidents::notices(view), view.notices].concat(),
                 memory: view.data_size.cloned(),
+                last_loss_ms: incidents::last_loss_ms(view),
             })
         }
         (b"NODES", []) => json(&describe::nodes_with_shards(view)),

@@ -27,8 +27,10 @@ pub(super) struct MeshSettingsReport {
     released: SettingsReport,
     /// The release whose defaults the mesh uses. It is not among `settings`, which the tools of 0.3.0 send to a mesh of that release.
     compatibility: Compatibility,
-    /// `placement.spread`. A restore leaves it alone, because it must suit the new mesh's nodes.
+    /// `placement.spread`.
     spread: Spread,
+    /// The node settings, such as `backup.schedule`, that `MESH CONFIGURE` has replaced on all nodes.
+    overrides: BTreeMap<String, String>,
 }
 
 /// The part of the reply to `MESH SETTINGS` that release 0.3.0 has.
@@ -91,7 +93,12 @@ pub(super) fn report(view: &View<'_>) -> Result<MeshSettingsReport, String> {
         forbidden: dictionary.groups().forbidden().to_vec(),
         default_has_node_password: is_nopass(None) != is_nopass(Some("any")),
     };
-    Ok(MeshSettingsReport { released, compatibility: Compatibility::of(dictionary), spread: dictionary.spread() })
+    Ok(MeshSettingsReport {
+        released,
+        compatibility: Compatibility::of(dictionary),
+        spread: dictionary.spread(),
+        overrides: dictionary.operations().overrides().clone(),
+    })
 }
 
 fn parameters(config: &RuntimeConfig) -> BTreeMap<String, String> {

@@ -47,6 +47,9 @@ pub struct FullStatus {
     /// The data of the asked node. Absent before release 0.6.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<DataSize>,
+    /// The Unix time in milliseconds at which ranges last lost all their replicas, while the history has that event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_loss_ms: Option<u64>,
 }
 
 /// The state of the scheduled backups. Times are Unix milliseconds.

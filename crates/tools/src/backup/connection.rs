@@ -174,6 +174,20 @@ impl Connection {
         reply
     }
 
+    /// Like [`Self::call_in`], but retries transient errors. The inner error is the node's permanent refusal.
+    ///
+    /// # Errors
+    /// When the errors persist for too long, or the connection fails.
+    pub fn try_call_in(&mut self, database: u64, args: &[Bytes]) -> Result<Result<Reply, String>, Failure> {
+        loop {
+            match self.call_in(database, args) {
+                Err(ClientError::Refused(why)) if is_transient(&why) => self.wait(ClientError::Refused(why))?,
+                Err(ClientError::Refused(why)) => return Ok(Err(why)),
+                other => return Ok(Ok(other?)),
+            }
+        }
+    }
+
     /// Like [`Self::call`], but retries transient errors, such as those of a failover.
     ///
     /// # Errors

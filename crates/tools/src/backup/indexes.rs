@@ -1,17 +1,15 @@
 //! Reads and creates the search indexes of a mesh, for backups and exports.
 
 use bytes::Bytes;
-use keyval_client::ClientError;
-use keyval_messages::client::Reply;
 use keyval_os::output::complain;
 
 use super::Failure;
-use super::connection::{Connection, is_transient};
+use super::connection::Connection;
 use crate::transfer::indexes::{self, IndexDefinition};
 
 /// The definition of every index, or why the mesh does not reveal them.
 pub fn fetch(connection: &mut Connection) -> Result<Result<Vec<IndexDefinition>, String>, Failure> {
-    indexes::fetch(&mut |database, command| call(connection, database, command))
+    indexes::fetch(&mut |database, command| connection.try_call_in(database, command))
 }
 
 /// The definition of every index. A user who may not list them gets a warning, and none.
@@ -33,17 +31,23 @@ pub fn load(connection: &mut Connection, definitions: &[IndexDefinition]) -> Res
     let existing = fetch(connection)?.map_err(Failure::Input)?;
     definitions.iter().try_for_each(|index| {
         let existing = existing.iter().find(|other| other.has_name_of(index));
-        indexes::create(index, existing, &mut |database, command| call(connection, database, command))?
+        indexes::create(index, existing, &mut |database, command| connection.try_call_in(database, command))?
             .map_err(Failure::Input)
     })
 }
 
-fn call(connection: &mut Connection, database: u64, command: &[Bytes]) -> Result<Result<Reply, String>, Failure> {
-    loop {
-        match connection.call_in(database, command) {
-            Err(ClientError::Refused(why)) if is_transient(&why) => connection.wait(ClientError::Refused(why))?,
-            Err(ClientError::Refused(why)) => return Ok(Err(why)),
-            other => return Ok(Ok(other?)),
-        }
-    }
+/// Makes the mesh's indexes and aliases equal to `wanted`, in the databases for which `is_chosen` holds.
+pub fn replace(
+    connection: &mut Connection,
+    wanted: &[IndexDefinition],
+    is_chosen: impl Fn(&IndexDefinition) -> bool,
+) -> Result<(), Failure> {
+    let mut existing = fetch(connection)?.map_err(Failure::Input)?;
+    existing.retain(is_chosen);
+    // An index that is dropped may hold a name that a wanted one needs.
+    let mut kept = existing.clone();
+    kept.retain(|index| wanted.contains(index));
+    let call = &mut |database, command: &[Bytes]| connection.try_call_in(database, command);
+    indexes::synchronize(&kept, &existing, call)?.map_err(Failure::Input)?;
+    indexes::synchronize(wanted, &kept, call)?.map_err(Failure::Input)
 }

@@ -34,6 +34,7 @@ mod lines;
 pub mod log;
 mod moment;
 mod objects;
+mod permissions;
 mod ranges;
 pub(super) mod rdb;
 mod reading;
@@ -398,6 +399,20 @@ fn describe_mesh(connection: &mut Connection) -> Result<(MeshId, Ranges), Failur
         mesh.ok_or_else(|| Failure::Input(format!("the node at {} has not joined a mesh yet", connection.address())))?;
     let map: Map = json(connection, "MAP")?;
     Ok((mesh, Ranges::of(&status, &map)))
+}
+
+/// The number of keys in all databases.
+fn count_keys(connection: &mut Connection) -> Result<u64, Failure> {
+    let map: Map = json(connection, "MAP")?;
+    let pinned = map.databases.iter().map(|pinned| pinned.database as u64).filter(|number| *number != 0);
+    let mut keys = 0;
+    for database in pinned.chain([0]) {
+        match connection.try_call_in(database, &["DBSIZE".into()])?.map_err(ClientError::Refused)? {
+            Reply::Integer(count) => keys += count as u64,
+            other => return Err(Failure::BadReply(format!("{other:?}"))),
+        }
+    }
+    Ok(keys)
 }
 
 fn json<T: serde::de::DeserializeOwned>(connection: &mut Connection, what: &str) -> Result<T, Failure> {

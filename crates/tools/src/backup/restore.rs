@@ -1,26 +1,36 @@
 //! `keyval restore`: writes the keys of a backup, a log, an archive or a recent flush into a mesh.
 //!
+//! A restore has three phases. It *plans* without writing, it *writes*, and it *compares* the mesh
+//! with the plan. The libraries (`functions`), the `search_indexes` and the users and settings
+//! (`restore_state`) each have their part of all three.
+//!
 //! `selection` chooses the keys, and `placing` writes them under a `policy`. If the mesh has one
 //! already, `present` compares the values and `merging` may join them. `marks` tell what earlier runs
-//! have done. Every key ends in the `account`, which decides the summary and the exit code.
+//! have done. Clients may change a key as soon as it is written, so only an `exact` restore compares
+//! all values again. The others look for their keys if the mesh may have lost some.
+//! Every key ends in the `account`, which decides the summary and the exit code.
 
 mod account;
+mod comparison;
+mod exact;
+mod functions;
 pub(super) mod marks;
 mod members;
 mod merging;
 mod placing;
+mod plan;
 mod policy;
 mod present;
+mod room;
 mod search_indexes;
 mod selection;
 
 use std::io;
 use std::process::ExitCode;
 
-use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::{ArgGroup, Args};
 use keyval_client::{Endpoint, TlsArguments};
-use keyval_messages::client::Reply;
 use keyval_messages::status::Map;
 use keyval_os::output::{complain, say_to};
 use keyval_types::RangeId;
@@ -28,6 +38,7 @@ use keyval_types::RangeId;
 use self::account::{Account, Verdict};
 use self::marks::Marks;
 use self::placing::Placer;
+use self::plan::Plan;
 use self::policy::Policy;
 use self::selection::{Selection, Unmatched};
 use super::connection::Connection;
@@ -35,11 +46,11 @@ use super::copying::Progress;
 use super::flushed::displacement::Precautions;
 use super::flushed::{FlushChoice, Flushed, Piece, keepers};
 use super::restore_point::RestorePoint;
-use super::restore_state::{Parts, StateRestore};
+use super::restore_state::Parts;
 use super::source::{Location, Source};
 use super::state::MeshState;
 use super::writing::Writer;
-use super::{CacheFlag, Failure, ProgressLine, database_of, json, libraries};
+use super::{CacheFlag, Failure, ProgressLine, count_keys, database_of, describe_mesh, json};
 
 /// The sections of `--help`.
 mod heading {
@@ -51,6 +62,7 @@ mod heading {
 
 /// Arguments of `keyval restore`.
 #[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("saving").args(["flushed", "exact"])))]
 pub struct Arguments {
     /// The backup's directory, `s3://BUCKET/NAME`, or the `postgres://` URL of a lost mesh's archive.
     #[arg(value_name = "TARGET", value_parser = PathBufValueParser::new().try_map(Location::of), required_unless_present = "flushed")]
@@ -60,7 +72,7 @@ pub struct Arguments {
     json: bool,
     #[command(flatten, next_help_heading = heading::WHAT)]
     point: RestorePoint,
-    /// The id of the lost mesh, or its first digits, if the database or the backups for --before or --to have several.
+    /// The id of the lost mesh, or its first digits, if the source has several, or is to replace the keys of another.
     #[arg(help_heading = heading::WHAT, long, value_name = "ID")]
     mesh: Option<String>,
     #[command(flatten, next_help_heading = heading::WHAT)]
@@ -97,17 +109,28 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
     let mut arguments = arguments.clone();
     arguments.policy.undoes_flush = arguments.flushed;
+    arguments.policy.over |= arguments.policy.exact;
+    let mut undo = None;
     let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input);
     let result = endpoint.and_then(|Endpoint { address, password, .. }| {
-        restore(&arguments, Connection::new(&address, password.as_deref()))
+        restore(&arguments, Connection::new(&address, password.as_deref()), &mut undo)
     });
-    let Verdict { text, mut json, warnings, problems } = result.unwrap_or_else(|failure| Verdict {
+    let Verdict { mut text, mut json, warnings, mut problems } = result.unwrap_or_else(|failure| Verdict {
         text: String::new(),
         json: failure.to_json(),
         warnings: Vec::new(),
         problems: vec![failure.to_string()],
     });
     warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+    if let Some(undo) = undo {
+        let advice = format!("This brings back what the mesh had before: {undo}");
+        if problems.is_empty() {
+            text += &format!("\n{advice}")
+        } else {
+            problems.push(advice)
+        }
+        json["undo"] = undo.into();
+    }
     if !problems.is_empty() {
         json["error"] = problems.join("\n").into();
     }
@@ -123,27 +146,42 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn restore(arguments: &Arguments, mut connection: Connection) -> Result<Verdict, Failure> {
+/// `undo` gets the command that undoes an exact restore, before that changes anything.
+fn restore(arguments: &Arguments, mut connection: Connection, undo: &mut Option<String>) -> Result<Verdict, Failure> {
     let Arguments { policy, selection, .. } = arguments;
     let map: Map = json(&mut connection, "MAP")?;
-    let present_keys = count_keys(&map, &mut connection)?;
+    let present_keys = count_keys(&mut connection)?;
+    if policy.exact && matches!(arguments.target, Some(Location::Database(_))) {
+        return Err(Failure::Input("--exact needs a backup, because an archive has only keys".into()));
+    }
     if present_keys > 0 && policy.overwrites() && !policy.over {
         return Err(Failure::Input(format!(
             "the mesh at {} already has {present_keys} keys; use --over to overwrite keys of the same name, \
-             --keep-existing to leave them, or --merge and --rename-prefix to keep both",
+             --keep-existing to leave them, --rename-prefix to keep both, or --exact to replace all",
             connection.address()
         )));
     }
     let mut account = Account::new(policy)?;
     account.wanted_ms = arguments.point.wanted_ms();
-    if present_keys > 0 && policy.over && selection.is_whole() && account.wanted_ms.is_some() {
-        account.warnings.push("keys that were created later stay; docs/backups.md shows how to roll back".to_owned());
+    if present_keys > 0 && policy.over && !policy.exact && selection.is_whole() && account.wanted_ms.is_some() {
+        account.warnings.push("keys that were created later stay; --exact deletes them".to_owned());
+    }
+    if policy.merge && !selection.has_patterns() {
+        let warning = "--merge without --match also joins values that only share a name, as when an id was used again";
+        account.warnings.push(warning.to_owned());
     }
     let mut copy = None;
     let (source, keepers) = match &arguments.target {
         Some(location) => {
             let (source, warnings) = arguments.point.open(location, arguments.mesh.as_deref(), &mut connection)?;
             account.warnings.extend(warnings);
+            if let Some(origin) = source.mesh().filter(|_| policy.exact && present_keys > 0 && arguments.mesh.is_none())
+                && origin != describe_mesh(&mut connection)?.0
+            {
+                return Err(Failure::Input(format!(
+                    "the source is of another mesh; to replace the {present_keys} keys of this one, add --mesh {origin}"
+                )));
+            }
             let keepers = keepers::ask_all(&mut connection).map(|(keepers, _)| keepers).unwrap_or_else(|failure| {
                 let warning = format!("the mesh cannot tell what an earlier run has restored: {failure}");
                 account.warnings.extend((!policy.overwrites()).then_some(warning));
@@ -163,7 +201,7 @@ fn restore(arguments: &Arguments, mut connection: Connection) -> Result<Verdict,
         }
     };
     let marks = Marks::fetch(keepers, map.ranges, policy.dry_run);
-    let written = restore_from(source, marks, &mut account, arguments, &mut connection);
+    let written = restore_from(source, marks, &mut account, arguments, &mut connection, undo);
     let verdict = written.map(|()| account.verdict(policy, arguments.cache));
     if let Some(copy) = copy {
         copy.finish(verdict.as_ref().is_ok_and(|verdict| verdict.problems.is_empty()));
@@ -171,30 +209,31 @@ fn restore(arguments: &Arguments, mut connection: Connection) -> Result<Verdict,
     verdict
 }
 
-/// Writes all that is chosen, and enters the results in the account.
+/// Plans, writes and compares all that is chosen, and enters the results in the account.
 fn restore_from(
     mut source: Source,
     marks: Marks,
     account: &mut Account,
     arguments: &Arguments,
     connection: &mut Connection,
+    undo: &mut Option<String>,
 ) -> Result<(), Failure> {
     let Arguments { policy, selection, .. } = arguments;
     account.data_ms = source.time_ms();
     account.includes = arguments.parts.names();
     let state = match source.state() {
-        Err(damage) if account.includes.is_empty() => {
+        Err(damage) if account.includes.is_empty() && !policy.exact => {
             account.warnings.push(format!("{damage}; no search index is restored"));
             MeshState::default()
         }
         state => state?,
     };
-    let mut rest = StateRestore::plan(arguments.parts, &state, connection)?;
+    let mut plan = Plan::make(&mut source, &state, account, arguments, connection)?;
+
     // A limit can evict the keys that the mesh already has, so the watch begins before it is set.
     let watch = (!policy.dry_run).then(|| connection.watch());
     if !policy.dry_run {
-        rest.begin(connection)?;
-        restore_libraries(&source, arguments, connection)?;
+        plan.begin(arguments, connection, undo)?;
     }
     let mut placer = Placer::new(Writer::recording(connection), policy, marks, account);
     let written = write_ranges(&mut source, arguments, &mut placer);
@@ -203,37 +242,25 @@ fn restore_from(
         if let Some(watch) = &watch {
             watch.warn();
         }
-        rest.explain(failure)
+        plan.state.explain(failure)
     })?;
     let (warnings, shortfall) = source.take_findings(&account.chosen);
     account.warnings.extend(warnings.into_iter().chain(unmatched.warnings()));
     account.shortfalls.extend(shortfall.into_iter().chain(unmatched.error()));
-    account.warnings.extend(search_indexes::restore(&state.indexes, selection, policy, connection)?);
-    if !policy.dry_run {
-        // The last of these steps may end this user's login.
-        match rest.finish(connection) {
-            Ok(warnings) => account.warnings.extend(warnings),
-            Err(failure) => account.shortfalls.push(failure.to_string()),
-        }
-    }
-    let has_users = state.users.is_some_and(|users| users.len() > 1);
-    if selection.is_whole() && has_users && !account.includes.contains(&"users") {
-        account.warnings.push("the backup's users were not restored; --users restores them".to_owned());
-    }
-    Ok(())
-}
-
-/// Libraries belong to no key or database, so the restore of a part has none.
-fn restore_libraries(source: &Source, arguments: &Arguments, connection: &mut Connection) -> Result<(), Failure> {
-    if !arguments.selection.is_whole() {
+    if policy.dry_run {
         return Ok(());
     }
-    let mut sources = source.libraries().to_vec();
-    if !arguments.policy.overwrites() && !sources.is_empty() {
-        let existing: Vec<_> = libraries::fetch(connection)?.iter().map(libraries::name).collect();
-        sources.retain(|source| !existing.contains(&libraries::name(source)));
+    plan.indexes.write(connection)?;
+
+    if policy.exact {
+        complain("comparing the mesh with the source");
+        account.shortfalls.extend(exact::compare(&mut source, selection, arguments.cache.cache, connection)?);
     }
-    libraries::load(connection, &sources)
+    account.shortfalls.extend(plan.libraries.compare(connection)?);
+    account.shortfalls.extend(plan.indexes.compare(connection)?);
+    // The last of these steps may end this user's login.
+    account.shortfalls.extend(plan.state.finish(connection).err().map(|failure| failure.to_string()));
+    Ok(())
 }
 
 fn write_ranges(source: &mut Source, arguments: &Arguments, placer: &mut Placer<'_>) -> Result<Unmatched, Failure> {
@@ -266,19 +293,4 @@ fn write_ranges(source: &mut Source, arguments: &Arguments, placer: &mut Placer<
         line.copied(position + 1, placer.account.chosen.bytes);
     }
     Ok(unmatched)
-}
-
-/// The number of keys in all databases.
-fn count_keys(map: &Map, connection: &mut Connection) -> Result<i64, Failure> {
-    let size = |connection: &mut Connection| match connection.call_with_retry(&["DBSIZE"])? {
-        Reply::Integer(keys) => Ok(keys),
-        other => Err(Failure::BadReply(format!("{other:?}"))),
-    };
-    let mut keys = size(connection)?;
-    for pinned in map.databases.iter().filter(|pinned| pinned.database != 0) {
-        let mut connection = Connection::new(connection.address(), connection.connect_options().password.as_deref());
-        connection.call(&["SELECT", &pinned.database.to_string()])?;
-        keys += size(&mut connection)?;
-    }
-    Ok(keys)
 }

@@ -5,14 +5,16 @@ mod damaged_backups;
 mod live_mesh;
 
 use clap::{ArgGroup, Args};
+use keyval_control::backups::describe_span;
 use keyval_os::clock::wall_ms;
 use keyval_os::output::complain;
 
 use self::choice::{Choice, Wanted};
 use self::live_mesh::LiveMesh;
 use super::connection::Connection;
+use super::log::MAX_CUT_INTERVAL_MS;
 use super::source::{Location, Source};
-use super::{Failure, moment};
+use super::{Failure, moment, time};
 
 /// Which of the states under a target is restored.
 #[derive(Clone, Debug, Args)]
@@ -21,7 +23,7 @@ pub struct RestorePoint {
     /// Restore this second from the continuous backup under TARGET. TIME is as for --before, or latest for the newest data.
     #[arg(long, value_name = "TIME", value_parser = parse_log_time, allow_hyphen_values = true)]
     to: Option<LogTime>,
-    /// With --to or --before, restore older data if that of the time is damaged, in a gap or elsewhere.
+    /// With --to or --before, restore older data if that of the time is damaged, in a gap or elsewhere, and data from after a loss.
     #[arg(long, requires = "time")]
     accept_gaps: bool,
     /// Restore the newest data under TARGET from before this time: "2026-03-01 14:30" (local), 2026-03-01T14:30:00Z,
@@ -60,6 +62,16 @@ impl RestorePoint {
         let Location::Backup(target) = location else {
             return Err(Failure::Input(format!("{flag} does not apply to an archive, which has only the latest data")));
         };
+        if let Wanted::At(time_ms) | Wanted::Before(time_ms) = wanted
+            && (wall_ms() + MAX_CUT_INTERVAL_MS..u64::MAX).contains(&time_ms)
+            && !self.accept_gaps
+        {
+            return Err(Failure::Input(format!(
+                "{} is {} in the future; check the time zone, or pass {flag} now for the newest data",
+                time(time_ms),
+                describe_span(time_ms.saturating_sub(wall_ms()))
+            )));
+        }
         let live = LiveMesh::fetch(connection);
         let Choice { source, description, warnings } =
             choice::open(target, mesh, wanted, self.accept_gaps, live.as_ref())?;

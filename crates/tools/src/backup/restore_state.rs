@@ -1,31 +1,40 @@
 //! Gives a mesh the users, settings and key groups of a backup, as far as the operator has asked for them.
 //!
-//! The order matters. Groups and the pin of database 0 come before the keys, which then need not
-//! move. So do the memory limits and rules: the mesh's own could evict keys that the backup's keep,
+//! A plan has one step for each difference between the two. So a second plan, made after the steps
+//! have run, is the comparison: it names what still differs.
+//!
+//! The order matters. Groups, the pin of database 0 and the spread come before the keys, which then
+//! need not move. So do the memory limits and rules: the mesh's own could evict keys that the backup's keep,
 //! and a limit that was set afterwards would evict keys once the restore has reported success. The
 //! other settings come after the keys, so that they cannot refuse the restore's connections. Users
 //! come last, and the restore's own user is the very last command, so that no later one needs the
 //! login that it may have ended.
 
-use bytes::Bytes;
+mod settings;
+mod steps;
+mod users;
+
+use std::thread;
+use std::time::{Duration, Instant};
+
 use clap::Args;
-use keyval_acl::DEFAULT_USER;
 use keyval_client::ClientError;
-use keyval_commands::mesh::{SavedRule, SettingsReport};
-use keyval_control::compatibility::Compatibility;
-use keyval_engine::commands::groups::Pattern;
+use keyval_control::backups::FullStatus;
 use keyval_messages::client::Reply;
 
-use super::Failure;
+use self::steps::{Step, Steps};
 use super::connection::Connection;
-use super::scalars::Blob;
+use super::permissions::Permissions;
 use super::state::{self, MeshState};
+use super::{Failure, json};
 
-/// The rules that take away all permissions of a user, and leave its passwords.
-const RESET_PERMISSIONS: &str = "clearselectors resetkeys resetchannels alldbs -@all";
+/// How long the asked node may take to show a committed change.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The parameters that decide whether the mesh keeps a key.
-const MEMORY_PARAMETERS: [&str; 2] = ["maxmemory", "maxmemory-policy"];
+/// How long the keys wait for the mesh to spread.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What `keyval restore` restores besides keys and function libraries.
 #[derive(Clone, Copy, Debug, Default, Args)]
@@ -33,7 +42,7 @@ pub struct Parts {
     /// Also restore the users, replacing those of the same names. A client.password of the nodes is not part of a backup.
     #[arg(long)]
     users: bool,
-    /// Also restore the mesh-wide settings: those of CONFIG SET, the memory rules of databases, and databases.pin_zero and the like.
+    /// Also restore the mesh-wide settings: those of CONFIG SET and of keyval ctl config set, and the memory rules of databases.
     #[arg(long)]
     settings: bool,
     /// Also restore the key groups that operators added or kept, with their memory rules.
@@ -52,136 +61,80 @@ impl Parts {
     }
 }
 
-/// One command, and what it restores.
-#[derive(Debug)]
-struct Step {
-    what: String,
-    command: Vec<Bytes>,
-}
-
-impl Step {
-    fn new(what: String, words: &[&str]) -> Self {
-        Self { what, command: words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect() }
-    }
-
-    fn with_patterns(mut self, patterns: &[Pattern]) -> Self {
-        for pattern in patterns {
-            let kind = if matches!(pattern, Pattern::Key(_)) { "KEY" } else { "PREFIX" };
-            self.command.extend([Bytes::from(kind), Bytes::copy_from_slice(pattern.start())]);
-        }
-        self
-    }
-}
-
 /// The commands that restore the chosen parts.
-#[derive(Debug, Default)]
-pub struct StateRestore {
-    before_keys: Vec<Step>,
-    /// These run between `before_keys` and the keys. Those that protect a part of the keys come first.
-    memory: Vec<Step>,
-    after_keys: Vec<Step>,
+pub struct StateRestore<'a> {
+    wanted: &'a MeshState,
+    parts: Vec<&'static str>,
+    steps: Steps,
     /// What the mesh has refused so far, each with the reason.
-    refused: Vec<String>,
-    /// The settings that differ from the backup's and are left to the operator.
-    warnings: Vec<String>,
+    refused: Vec<(String, String)>,
 }
 
-impl StateRestore {
-    /// Changes nothing yet. Fails if the backup lacks a chosen part, or if the connection's user may not see the users.
-    pub fn plan(parts: Parts, state: &MeshState, connection: &mut Connection) -> Result<Self, Failure> {
-        let (chosen, present) = (parts.names(), state.parts());
-        if let Some(part) = chosen.iter().find(|part| !present.contains(part)) {
-            let why = match &state.warnings[..] {
+impl<'a> StateRestore<'a> {
+    /// Changes nothing yet. Fails if the backup lacks a chosen part, or if the connection's user may not
+    /// restore it. An exact restore also removes what the backup lacks.
+    pub fn plan(
+        parts: Vec<&'static str>,
+        is_exact: bool,
+        wanted: &'a MeshState,
+        connection: &mut Connection,
+    ) -> Result<Self, Failure> {
+        if let Some(part) = parts.iter().find(|part| !wanted.parts().contains(part)) {
+            let why = match &wanted.warnings[..] {
                 [] => "only backups of keyval 0.3.0 and later have them".to_owned(),
                 warnings => warnings.join("; "),
             };
             return Err(Failure::Input(format!("cannot restore the {part}: {why}. Nothing was restored")));
         }
-        let mut plan = Self::default();
-        if let Some(report) = state.settings.as_ref().filter(|_| chosen.contains(&"settings")) {
-            let (current, compatibility) = current_settings(connection)?;
-            plan.warnings = differences(report, &current);
-            plan.add_compatibility(state.compatibility.as_deref(), compatibility.as_deref());
-            plan.add_settings(report);
+        let steps = find_steps(&parts, is_exact, wanted, connection)?;
+        if steps.own_user.as_ref().is_some_and(|step| step.command[1] == "DELUSER") {
+            let why = "the backup lacks the user that is logged in; log in as one that it has. Nothing was restored";
+            return Err(Failure::Input(why.into()));
         }
-        if let Some(report) = state.settings.as_ref().filter(|_| chosen.contains(&"groups")) {
-            plan.add_groups(report);
+        if steps.all().next().is_some() {
+            let mut permissions = Permissions::of(connection)?;
+            steps.all().try_for_each(|step| permissions.check(0, &step.command))?;
         }
-        if let Some(users) = state.users.as_ref().filter(|_| chosen.contains(&"users")) {
-            let existing = state::lines(connection.call_with_retry(&["ACL", "LIST"])?)?;
-            let Reply::Bulk(login) = connection.call_with_retry(&["ACL", "WHOAMI"])? else {
-                return Err(Failure::BadReply("ACL WHOAMI".into()));
-            };
-            let has_node_password = state.settings.as_ref().is_some_and(|report| report.default_has_node_password);
-            plan.after_keys.extend(user_steps(users, &existing, &login, has_node_password));
-        }
-        Ok(plan)
+        Ok(Self { wanted, parts, steps, refused: Vec::new() })
     }
 
-    /// The defaults decide the memory limits, so they come before the keys. A mesh of 0.3.0 has no `current` value, and cannot
-    /// change it.
-    fn add_compatibility(&mut self, saved: Option<&str>, current: Option<&str>) {
-        let key = Compatibility::KEY;
-        let saved = saved.unwrap_or(Compatibility::V0_3.name());
-        if let Some(current) = current.filter(|current| *current != saved) {
-            self.before_keys.push(Step::new(format!("the setting {key}"), &["MESH", "CONFIGURE", key, saved]));
-            self.warnings.push(format!(
-                "{key} was {current}, and is now {saved} as in the backup's mesh; `keyval ctl {key}` lists what that changes"
-            ));
+    /// What differs from the backup and is left to the operator.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.steps.warnings.clone();
+        if !self.steps.surplus.is_empty() {
+            let surplus = self.steps.surplus.join(", ");
+            warnings.push(format!("the mesh keeps what the backup lacks, unless --exact is given: {surplus}"));
         }
+        warnings
     }
 
-    fn add_settings(&mut self, report: &SettingsReport) {
-        let configure =
-            |key: &str, value: &str| Step::new(format!("the setting {key}"), &["MESH", "CONFIGURE", key, value]);
-        self.before_keys.push(configure("databases.pin_zero", &report.pin_zero.to_string()));
-        for (key, value) in &report.settings {
-            self.after_keys.push(configure(key, value));
-        }
-        for (database, rule) in &report.databases {
-            self.memory.push(memory_step("database", &database.to_string(), rule));
-        }
-        // One command sets the limit and the policy, so that neither meets the mesh's other one.
-        let mut memory = Vec::new();
-        for (name, value) in &report.parameters {
-            match MEMORY_PARAMETERS.contains(&name.as_str()) {
-                true => memory.extend([name.as_str(), value]),
-                false => {
-                    self.after_keys.push(Step::new(format!("the parameter {name}"), &["CONFIG", "SET", name, value]));
-                }
-            }
-        }
-        if !memory.is_empty() {
-            let command = [&["CONFIG", "SET"], &memory[..]].concat();
-            self.memory.push(Step::new(format!("the parameters {}", memory.join(" ")), &command));
-        }
-    }
-
-    fn add_groups(&mut self, report: &SettingsReport) {
-        if !report.forbidden.is_empty() {
-            let step = Step::new("the forbidden patterns".into(), &["MESH", "GROUP", "FORBID"]);
-            self.before_keys.push(step.with_patterns(&report.forbidden));
-        }
-        for group in &report.groups {
-            let step = Step::new(format!("the group {}", group.name), &["MESH", "GROUP", "ADD", &group.name]);
-            self.before_keys.push(step.with_patterns(&group.patterns));
-            if let Some(rule) = &group.memory {
-                self.memory.insert(0, memory_step("group", &group.name, rule));
-            }
-        }
+    /// A warning that names what differs in the parts that are not chosen.
+    pub fn unchosen_differences(&self, connection: &mut Connection) -> Option<String> {
+        let mut others = self.wanted.parts();
+        others.retain(|part| !self.parts.contains(part));
+        let steps = find_steps(&others, true, self.wanted, connection).ok()?;
+        let names: Vec<&str> = steps.all().map(|step| step.what.as_str()).collect();
+        (!names.is_empty()).then(|| format!("these differ from the backup, and need --all: {}", names.join(", ")))
     }
 
     /// Runs the commands that precede the keys.
     pub fn begin(&mut self, connection: &mut Connection) -> Result<(), Failure> {
-        self.refused = run(&self.before_keys, connection)?;
-        self.refused.extend(run(&self.memory, connection)?);
+        self.refused = run(self.steps.before_keys.iter().chain(&self.steps.memory), connection)?;
+        let deadline = Instant::now() + SPREAD_TIMEOUT;
+        while self.steps.changes_spread && Instant::now() < deadline {
+            let FullStatus { status, shards, .. } = json(connection, "STATUS")?;
+            if status.progress.is_none() && shards.is_none_or(|shards| !shards.regrouping) {
+                break;
+            }
+            thread::sleep(POLL_INTERVAL); // polling interval
+        }
         Ok(())
     }
 
     /// Adds advice to a failure to write the keys, if a limit of the backup may have caused it.
     pub fn explain(&self, failure: Failure) -> Failure {
         match failure {
-            Failure::Mesh(ClientError::Refused(why)) if why.starts_with("OOM") && !self.memory.is_empty() => {
+            Failure::Mesh(ClientError::Refused(why)) if why.starts_with("OOM") && !self.steps.memory.is_empty() => {
                 Failure::Input(format!(
                     "{why}. The mesh now has the backup's memory limits; add nodes, or raise the limits and restore \
                      with --over and without --all, --settings and --groups"
@@ -191,124 +144,83 @@ impl StateRestore {
         }
     }
 
-    /// Runs the remaining commands. A refusal does not stop the others, and all refusals are reported together. Returns the
-    /// warnings.
-    pub fn finish(mut self, connection: &mut Connection) -> Result<Vec<String>, Failure> {
-        self.refused.extend(run(&self.after_keys, connection)?);
-        if self.refused.is_empty() {
-            return Ok(self.warnings);
+    /// Runs the remaining commands, and compares the result with the backup. A refusal does not stop
+    /// the others, and all refusals and differences are reported together.
+    pub fn finish(mut self, connection: &mut Connection) -> Result<(), Failure> {
+        self.refused.extend(run(&self.steps.after_keys, connection)?);
+        let differences = self.compare(connection)?;
+        self.refused.extend(run(&self.steps.own_user, connection)?);
+        let refused = self.refused.iter().map(|(what, why)| format!("refused {what} ({why})"));
+        let faults: Vec<String> = refused.chain(differences.iter().map(|what| format!("differs in {what}"))).collect();
+        if faults.is_empty() {
+            return Ok(());
         }
-        let refused = self.refused.join("; ");
-        Err(Failure::Input(format!("RestoreIncomplete: the keys are restored, but the mesh refused {refused}")))
+        Err(Failure::Input(format!("RestoreIncomplete: the keys are restored, but the mesh {}", faults.join("; "))))
+    }
+
+    /// What differs although the mesh has accepted its command. The own user is still to come.
+    fn compare(&self, connection: &mut Connection) -> Result<Vec<String>, Failure> {
+        let deadline = Instant::now() + COMPARISON_TIMEOUT;
+        loop {
+            let mut remaining = find_steps(&self.parts, self.steps.is_exact, self.wanted, connection)?;
+            remaining.own_user = None;
+            let is_new = |what: &String| self.refused.iter().all(|(refused, _)| refused != what);
+            let differences: Vec<String> = remaining.all().map(|step| step.what.clone()).filter(is_new).collect();
+            if differences.is_empty() || Instant::now() >= deadline {
+                return Ok(differences);
+            }
+            thread::sleep(POLL_INTERVAL); // polling interval
+        }
     }
 }
 
-/// The settings of the mesh, and its `compatibility`. They are empty if it refuses to list them.
-fn current_settings(connection: &mut Connection) -> Result<(SettingsReport, Option<String>), Failure> {
-    let Ok(Reply::Bulk(json)) = state::try_call(connection, &["MESH", "SETTINGS"])? else {
-        return Ok(Default::default());
-    };
-    let report = serde_json::from_slice(&json).map_err(|error| Failure::BadReply(error.to_string()))?;
-    Ok((report, state::compatibility_in(&json)))
+fn find_steps(
+    parts: &[&str],
+    is_exact: bool,
+    wanted: &MeshState,
+    connection: &mut Connection,
+) -> Result<Steps, Failure> {
+    let mut steps = Steps { is_exact, ..Steps::default() };
+    if parts.is_empty() {
+        return Ok(steps);
+    }
+    let present = MeshState::fetch(connection)?;
+    if let Some(part) = parts.iter().find(|part| !present.parts().contains(part)) {
+        return Err(Failure::Input(format!("cannot list the mesh's {part}; that needs +acl|list and +mesh|settings")));
+    }
+    if parts.contains(&"settings") {
+        settings::add_settings(&mut steps, wanted, &present, has_backup_target(connection)?);
+    }
+    if let (Some(wanted), Some(present), true) = (&wanted.settings, &present.settings, parts.contains(&"groups")) {
+        settings::add_groups(&mut steps, wanted, present);
+    }
+    if let (Some(users), Some(existing), true) = (&wanted.users, &present.users, parts.contains(&"users")) {
+        let Reply::Bulk(login) = connection.call_with_retry(&["ACL", "WHOAMI"])? else {
+            return Err(Failure::BadReply("ACL WHOAMI".into()));
+        };
+        let has_node_password = wanted.settings.as_ref().is_some_and(|report| report.default_has_node_password);
+        users::add_users(&mut steps, users, existing, &login, has_node_password);
+    }
+    Ok(steps)
 }
 
-/// A warning for each setting that is not restored and has another value in the mesh.
-fn differences(saved: &SettingsReport, current: &SettingsReport) -> Vec<String> {
-    let difference = |(key, was): (&String, &String)| {
-        let is = current.sizing.get(key).filter(|is| *is != was)?;
-        Some(format!(
-            "{key} stays {is}, but was {was} in the backup's mesh; `keyval ctl config set {key} {was}` changes it"
-        ))
-    };
-    saved.sizing.iter().filter_map(difference).collect()
+/// True also if the node does not tell.
+fn has_backup_target(connection: &mut Connection) -> Result<bool, Failure> {
+    let reply = state::try_call(connection, &["CONFIG", "GET", "backup.target"])?;
+    Ok(!matches!(reply, Ok(Reply::Array(pair)) if pair.get(1) == Some(&Reply::bulk(""))))
 }
 
-/// Returns the refusals.
-fn run(steps: &[Step], connection: &mut Connection) -> Result<Vec<String>, Failure> {
+/// Returns what was refused, and why.
+fn run<'s>(
+    steps: impl IntoIterator<Item = &'s Step>,
+    connection: &mut Connection,
+) -> Result<Vec<(String, String)>, Failure> {
     let mut refused = Vec::new();
     for Step { what, command } in steps {
         let reply = state::try_call(connection, command.as_slice()).map_err(|failure| {
             Failure::Input(format!("could not restore {what}: {failure}; run the command again with --over"))
         })?;
-        refused.extend(reply.err().map(|why| format!("{what} ({why})")));
+        refused.extend(reply.err().map(|why| (what.clone(), why)));
     }
     Ok(refused)
-}
-
-fn memory_step(kind: &str, name: &str, rule: &SavedRule) -> Step {
-    let policy = rule.policy.as_deref().unwrap_or("default");
-    let limit = rule.limit.map_or_else(|| "none".to_owned(), |limit| limit.to_string());
-    let words = ["MESH", "MEMORY", "SET", kind, name, "POLICY", policy, "LIMIT", &limit];
-    Step::new(format!("the memory rule of {kind} {name}"), &words)
-}
-
-/// The commands for the users that differ from the mesh's. `login` is the restore's own user.
-fn user_steps(users: &[Blob], existing: &[Blob], login: &[u8], default_has_node_password: bool) -> Vec<Step> {
-    let changed = users.iter().filter(|line| !existing.contains(line));
-    let mut steps: Vec<Step> = changed.filter_map(|line| user_step(&line.0, default_has_node_password)).collect();
-    steps.sort_by_key(|step| step.command[2][..] == *login);
-    steps
-}
-
-/// Turns a line of `ACL LIST` into `ACL SETUSER`.
-fn user_step(line: &Bytes, default_has_node_password: bool) -> Option<Step> {
-    let mut words = line.split(|byte| *byte == b' ').skip(1).map(Bytes::copy_from_slice);
-    let name = words.next()?;
-    let mut rules: Vec<Bytes> = words.collect();
-    // A password from the old nodes' settings must not override that of the new nodes, and an open mesh must not open a closed one.
-    let is_open = rules.iter().any(|rule| rule[..] == *b"nopass");
-    let keeps_passwords = name[..] == *DEFAULT_USER && (default_has_node_password || is_open);
-    if keeps_passwords {
-        rules.retain(|rule| rule[..] != *b"nopass" && rule[..] != *b"on" && !rule.starts_with(b"#"));
-    }
-    let reset = if keeps_passwords { RESET_PERMISSIONS } else { "reset resetchannels" };
-    let mut step = Step::new(format!("the user {}", name.escape_ascii()), &["ACL", "SETUSER"]);
-    step.command.push(name);
-    step.command.extend(reset.split(' ').map(Bytes::from).chain(rules));
-    Some(step)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn commands(users: &[&'static str], login: &str, default_has_node_password: bool) -> Vec<String> {
-        let users: Vec<Blob> = users.iter().map(|line| Blob(Bytes::from(*line))).collect();
-        let existing = [Blob(Bytes::from("user same on"))];
-        let text = |step: Step| {
-            step.command[2..].iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>().join(" ")
-        };
-        user_steps(&users, &existing, login.as_bytes(), default_has_node_password).into_iter().map(text).collect()
-    }
-
-    #[test]
-    fn another_replication_factor_is_named_and_not_restored() {
-        let report = |factor: &str| {
-            let sizing = [("replication.factor", factor), ("replication.min_copies", "1")];
-            let sizing = sizing.map(|(key, value)| (key.to_owned(), value.to_owned()));
-            SettingsReport { sizing: sizing.into(), ..SettingsReport::default() }
-        };
-        let warnings = differences(&report("3"), &report("2"));
-        assert!(warnings.len() == 1 && warnings[0].contains("config set replication.factor 3"), "{warnings:?}");
-        let mut plan = StateRestore::default();
-        plan.add_settings(&report("3"));
-        assert!(plan.after_keys.is_empty());
-    }
-
-    #[test]
-    fn the_own_user_is_changed_last_and_an_equal_one_not_at_all() {
-        let users = ["user admin off", "user same on", "user shop on #ab"];
-        assert_eq!(
-            commands(&users, "admin", false),
-            ["shop reset resetchannels on #ab", "admin reset resetchannels off"]
-        );
-    }
-
-    #[test]
-    fn the_default_user_gets_only_passwords_that_a_rule_gave_it() {
-        let kept = [format!("default {RESET_PERMISSIONS} +get")];
-        assert_eq!(commands(&["user default on #ab +get"], "default", true), kept);
-        assert_eq!(commands(&["user default on nopass +get"], "default", false), kept);
-        assert_eq!(commands(&["user default on #ab"], "default", false), ["default reset resetchannels on #ab"]);
-    }
 }

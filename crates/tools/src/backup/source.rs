@@ -6,7 +6,7 @@ use bytes::Bytes;
 use keyval_engine::keyspace::Keyspace;
 use keyval_settings::Secret;
 use keyval_storage::archive::Database;
-use keyval_types::RangeId;
+use keyval_types::{MeshId, RangeId};
 
 use super::catalog;
 use super::connection::Connection;
@@ -16,7 +16,7 @@ use super::folder::{Data, FolderError, Manifest, Sum};
 use super::log::Replay;
 use super::objects::Objects;
 use super::state::MeshState;
-use super::{Failure, ProgressLine, Target, describe_mesh};
+use super::{Failure, ProgressLine, Target, describe_mesh, extract};
 
 /// Where `keyval restore` reads from, as given on the command line.
 #[derive(Clone, Debug)]
@@ -62,10 +62,12 @@ impl Source {
     pub fn open(location: &Location, mesh: Option<&str>, connection: &mut Connection) -> Result<Self, Failure> {
         match location {
             Location::Database(url) => LostMesh::open(&url.0, mesh, describe_mesh(connection)?.0).map(Self::Database),
-            Location::Backup(_) if mesh.is_some() => {
-                Err(Failure::Input("--mesh applies only to a postgres:// URL, or with --before or --to".into()))
-            }
-            Location::Backup(target) => open_backup(target).map(|(data, manifest)| Self::Backup(data, manifest)),
+            Location::Backup(target) => match open_backup(target)? {
+                (data, manifest) if manifest.mesh().to_string().starts_with(mesh.unwrap_or("")) => {
+                    Ok(Self::Backup(data, manifest))
+                }
+                (_, manifest) => Err(Failure::Input(format!("{target} is a backup of mesh {}", manifest.mesh()))),
+            },
         }
     }
 
@@ -78,6 +80,15 @@ impl Source {
             Self::Database(_) => {
                 Ok(MeshState { warnings: vec!["an archive has only keys".into()], ..MeshState::default() })
             }
+        }
+    }
+
+    /// The mesh of which this is a backup or a log.
+    pub fn mesh(&self) -> Option<MeshId> {
+        match self {
+            Self::Backup(_, manifest) => Some(manifest.mesh()),
+            Self::Log(replay) => Some(replay.mesh),
+            Self::Database(_) | Self::Flushed(_) => None,
         }
     }
 
@@ -110,12 +121,14 @@ impl Source {
     }
 
     pub fn read(&mut self, layer: usize, range: RangeId) -> Result<Keyspace, Failure> {
-        match self {
-            Self::Backup(data, manifest) => Ok(data.read_cut(range, manifest)?),
-            Self::Database(mesh) => mesh.read(range),
-            Self::Log(replay) => replay.read(range),
-            Self::Flushed(flushed) => Ok(flushed.layers[layer].read(range)?),
-        }
+        let keyspace = match self {
+            Self::Backup(data, manifest) => data.read_cut(range, manifest)?,
+            Self::Database(mesh) => mesh.read(range)?,
+            Self::Log(replay) => replay.read(range)?,
+            Self::Flushed(flushed) => flushed.layers[layer].read(range)?,
+        };
+        extract::check_types(&keyspace)?;
+        Ok(keyspace)
     }
 
     /// The number of keys in a range that is not restored. Damage there does not matter.

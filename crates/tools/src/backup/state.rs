@@ -2,9 +2,11 @@
 //!
 //! They are one more field of the manifest, which earlier releases ignore. So they need no new backup format.
 
+use std::collections::BTreeMap;
+
 use keyval_client::ClientError;
 use keyval_commands::mesh::SettingsReport;
-use keyval_control::compatibility::Compatibility;
+use keyval_control::backups::FullStatus;
 use keyval_messages::client::Reply;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
@@ -13,6 +15,8 @@ use super::Failure;
 use super::connection::{Connection, is_transient};
 use super::scalars::Blob;
 use crate::transfer::indexes::IndexDefinition;
+
+const INDEXES: &str = "search indexes";
 
 /// The users, settings and key groups of a mesh, read just after the snapshot of its keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -25,6 +29,15 @@ pub struct MeshState {
     /// The release whose defaults the mesh used. Release 0.3.0 stores settings without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compatibility: Option<String>,
+    /// The value of `placement.spread`. Releases up to 0.6.0 store neither this nor `overrides`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spread: Option<String>,
+    /// The node settings that `keyval ctl config set` had replaced on all nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overrides: Option<BTreeMap<String, String>>,
+    /// The Unix time at which ranges of the mesh had last lost all their replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_loss_ms: Option<u64>,
     /// The definitions of the search indexes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexDefinition>,
@@ -39,6 +52,14 @@ pub struct StoredState {
     checksum: String,
 }
 
+/// The fields of a reply to `MESH SETTINGS` that a [`SettingsReport`] lacks.
+#[derive(Deserialize)]
+struct SettingsReply {
+    compatibility: Option<String>,
+    spread: Option<String>,
+    overrides: Option<BTreeMap<String, String>>,
+}
+
 impl MeshState {
     /// Reads as much as the connection's user may, and the node's release can tell.
     pub fn fetch(connection: &mut Connection) -> Result<Self, Failure> {
@@ -49,18 +70,29 @@ impl MeshState {
         }
         match try_call(connection, &["MESH", "SETTINGS"])? {
             Ok(Reply::Bulk(json)) => {
-                let report = serde_json::from_slice(&json).map_err(|error| Failure::BadReply(error.to_string()))?;
-                state.settings = Some(report);
-                state.compatibility = compatibility_in(&json);
+                let bad_reply = |error: serde_json::Error| Failure::BadReply(error.to_string());
+                let later: SettingsReply = serde_json::from_slice(&json).map_err(bad_reply)?;
+                state.settings = Some(serde_json::from_slice(&json).map_err(bad_reply)?);
+                state.compatibility = later.compatibility;
+                state.spread = later.spread;
+                state.overrides = later.overrides;
             }
             Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
             Err(why) => state.warnings.push(warning("settings or key groups", "+mesh|settings", &why)),
         }
         match super::indexes::fetch(connection)? {
             Ok(indexes) => state.indexes = indexes,
-            Err(why) => state.warnings.push(warning("search indexes", "+mesh|indexes", &why)),
+            Err(why) => state.warnings.push(warning(INDEXES, "+mesh|indexes", &why)),
+        }
+        if let Ok(Reply::Bulk(json)) = try_call(connection, &["MESH", "STATUS"])? {
+            state.last_loss_ms = serde_json::from_slice::<FullStatus>(&json).ok().and_then(|it| it.last_loss_ms);
         }
         Ok(state)
+    }
+
+    /// False if the mesh did not reveal its search indexes.
+    pub fn has_indexes(&self) -> bool {
+        !self.warnings.iter().any(|warning| warning.contains(INDEXES))
     }
 
     /// The parts that are present, named as the flags of `keyval restore`.
@@ -87,12 +119,6 @@ impl MeshState {
     }
 }
 
-/// The field `compatibility` of a reply to `MESH SETTINGS`.
-pub fn compatibility_in(reply: &[u8]) -> Option<String> {
-    let report: serde_json::Value = serde_json::from_slice(reply).ok()?;
-    report[Compatibility::KEY].as_str().map(str::to_owned)
-}
-
 fn checksum(json: &str) -> String {
     format!("{:016x}", XxHash3_64::oneshot(json.as_bytes()))
 }
@@ -113,7 +139,7 @@ pub fn try_call(connection: &mut Connection, args: &[impl AsRef<[u8]>]) -> Resul
 }
 
 /// The lines of a reply to `ACL LIST`.
-pub fn lines(reply: Reply) -> Result<Vec<Blob>, Failure> {
+fn lines(reply: Reply) -> Result<Vec<Blob>, Failure> {
     let unexpected = || Failure::BadReply("ACL LIST".into());
     let Reply::Array(lines) = reply else { return Err(unexpected()) };
     lines

@@ -88,8 +88,20 @@ impl<'a> Writer<'a> {
 
     /// What the mesh has lost since `watch` began. The writer must be recording, and flushed.
     pub fn losses(mut self, watch: &TargetWatch) -> Losses {
-        let names = self.names.take().expect("the writer is recording");
+        let mut names = self.names.take().expect("the writer is recording");
         watch.losses(|_| names.count_missing(&mut self.heads))
+    }
+
+    /// Like [`Self::losses`], but leaves out evictions that have certainly hit only a cache beside the
+    /// written keys. The second result is their number.
+    pub fn own_losses(mut self, watch: &TargetWatch) -> (Losses, u64) {
+        let mut names = self.names.take().expect("the writer is recording");
+        let losses = watch.losses(|_| names.count_missing(&mut self.heads));
+        let has_only_evictions = losses.evicted > 0 && losses.missing == 0 && losses.unchecked.is_none();
+        if has_only_evictions && names.have_escaped_eviction(&mut self.heads).unwrap_or(false) {
+            return (Losses::default(), losses.evicted);
+        }
+        (losses, 0)
     }
 
     /// Replaces a key, at the latest in the next [`Self::flush`].

@@ -1,6 +1,7 @@
 //! The names of the keys that a restore or an import has written, so that it can look for them if
 //! the mesh may have lost some.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
 use keyval_client::command;
@@ -25,6 +26,7 @@ pub struct WrittenKeys {
     file: io::BufWriter<SpooledTempFile>,
     /// The first failure to write. It matters only if the keys have to be looked for.
     error: Option<io::Error>,
+    databases: BTreeSet<Database>,
 }
 
 struct Record {
@@ -37,21 +39,43 @@ struct Record {
 impl Default for WrittenKeys {
     fn default() -> Self {
         let file = tempfile::spooled_tempfile_in(MAX_MEMORY_BYTES, temporary_folder());
-        Self { file: io::BufWriter::new(file), error: None }
+        Self { file: io::BufWriter::new(file), error: None, databases: BTreeSet::new() }
     }
 }
 
 impl WrittenKeys {
     pub fn add(&mut self, database: Database, name: &[u8], ends_ms: u64) {
+        self.databases.insert(database);
         if self.error.is_none() {
             let header = [database.number() as u64, ends_ms, name.len() as u64].map(u64::to_le_bytes);
             self.error = self.file.write_all(header.as_flattened()).and_then(|()| self.file.write_all(name)).err();
         }
     }
 
+    /// Whether evictions have spared these keys, and the databases to which they were written are no caches.
+    pub fn have_escaped_eviction(&mut self, heads: &mut Heads<'_>) -> Result<bool, Failure> {
+        let mut may_be_evicted = false;
+        for database in &self.databases {
+            let info = match heads.connection().call_in(database.number() as u64, &["INFO".into(), "memory".into()])? {
+                Reply::Bulk(text) => String::from_utf8_lossy(&text).into_owned(),
+                Reply::Verbatim(text) => text,
+                _ => return Ok(false),
+            };
+            if info.contains("maxmemory_policy:allkeys") {
+                return Ok(false);
+            }
+            let has_group_rule = *database == Database::ZERO && info.contains("memory_rule_group_");
+            may_be_evicted |= has_group_rule || !info.contains("maxmemory_policy:noeviction");
+        }
+        Ok(!may_be_evicted || self.count_missing(heads)? == 0)
+    }
+
     /// The number of keys that the mesh lacks although they have not expired.
-    pub fn count_missing(mut self, heads: &mut Heads<'_>) -> Result<u64, Failure> {
-        self.error.map_or_else(|| self.file.rewind(), Err).map_err(failure)?;
+    pub fn count_missing(&mut self, heads: &mut Heads<'_>) -> Result<u64, Failure> {
+        if let Some(error) = &self.error {
+            return Err(failure(io::Error::new(error.kind(), error.to_string())));
+        }
+        self.file.rewind().map_err(failure)?;
         let mut input = BufReader::new(self.file.get_mut());
         let mut batch: Vec<Record> = Vec::new();
         let mut missing = 0;

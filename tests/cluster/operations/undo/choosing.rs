@@ -77,3 +77,11 @@ fn a_dry_run_changes_nothing_and_reports_what_the_restore_then_does() {
         assert_eq!(real.json["source_keys"], 9, "{arguments}");
     }
 }
+
+#[test]
+fn undoing_the_newest_flush_warns_of_a_smaller_one_in_another_database() {
+    let mesh = start(small(1));
+    run(&mut connect(&mesh.nodes[0].client), "SET a 1\nSELECT 1\nMSET b 1 c 1\nSELECT 0\nFLUSHDB\nSELECT 1\nFLUSHDB");
+    let newest = restore(&mesh, "--flushed --newest").succeeded();
+    assert!(newest.stderr.contains("another flush is not undone: 1 keys of database 0"), "{newest:?}");
+}

@@ -48,16 +48,19 @@ fn keys_that_exist_again_are_named_and_can_be_merged_or_renamed() {
         assert_eq!([ask(client, "LLEN done"), ask(client, "LRANGE busy 0 -1")], ["0", "y z"]);
         assert_eq!(ask(client, "MGET invoice old:invoice"), "1 7000");
         assert_eq!(ask(client, "SORT tags ALPHA"), "a b c");
-        assert_eq!(ask(client, "HMGET user name city code"), "new Bonn 7");
-        assert_ne!(ask(client, "HTTL user FIELDS 1 code"), "-1");
-        assert_eq!(ask(client, "ZRANGE ranks 0 -1 WITHSCORES"), "b 2 a 9");
+        assert_eq!(
+            [ask(client, "HGETALL user"), ask(client, "HMGET old:user name city code")],
+            ["name new", "old Bonn 7"]
+        );
+        assert_ne!(ask(client, "HTTL old:user FIELDS 1 code"), "-1");
+        assert_eq!([ask(client, "ZRANGE ranks 0 -1 WITHSCORES"), ask(client, "ZRANGE old:ranks 0 -1")], ["a 9", "a b"]);
         assert_eq!(ask(client, "SMEMBERS old:retyped"), "a");
         assert_eq!(ask(client, "DBSIZE"), "14");
     }
 }
 
 #[test]
-fn a_merge_drops_no_old_counter() {
+fn a_merge_is_whole_or_leaves_the_key_as_it_is() {
     let mesh = start(small(1));
     let client = &mut connect(&mesh.nodes[0].client);
     run(
@@ -65,15 +68,15 @@ fn a_merge_drops_no_old_counter() {
         "HSET balances acct1 7000 acct2 5\nZADD scores 7000 ann 0.1 bob\nHSET same a 1 b 2\nZADD ranks 0.1 a inf b",
     );
     run(client, "FLUSHALL\nHINCRBY balances acct1 1\nZINCRBY scores 1 ann\nHSET same a 1\nZADD ranks 0.1 a");
-    let first = restore(&mesh, "--flushed --merge").failed_with("`balances` in database 0: it was merged, but");
+    let first = restore(&mesh, "--flushed --merge").failed_with("`balances` in database 0: some of the old fields");
     assert_eq!([&first.json["merged"], &first.json["left"]], [2, 2]);
-    assert_eq!(ask(client, "HMGET balances acct1 acct2"), "1 5");
+    assert_eq!(ask(client, "HGETALL balances"), "acct1 1");
+    assert_eq!([ask(client, "HMGET same a b"), ask(client, "ZRANGE ranks 0 -1")], ["1 2", "a b"]);
 
-    run(client, "HDEL balances acct2\nDEL scores");
     let second = restore(&mesh, "--flushed --merge --rename-prefix old:").succeeded();
     assert!(second.json["renamed_keys"].to_string().contains("old:balances"), "{second:?}");
     assert_eq!([ask(client, "HGET old:balances acct1"), ask(client, "ZSCORE old:scores ann")], ["7000", "7000"]);
-    assert_eq!([ask(client, "HGETALL balances"), ask(client, "EXISTS scores")], ["acct1 1", "0"]);
+    assert_eq!([ask(client, "HGETALL balances"), ask(client, "ZRANGE scores 0 -1")], ["acct1 1", "ann"]);
 }
 
 #[test]
@@ -140,14 +143,14 @@ fn a_merged_stream_has_the_groups_and_pending_entries_of_both() {
 }
 
 #[test]
-fn a_large_hash_is_merged_in_groups_of_fields_and_keeps_its_present_values() {
+fn a_large_hash_is_merged_in_groups_of_fields() {
     let mesh = start(small(1));
     let client = &mut connect(&mesh.nodes[0].client);
     let old = format!("HSET h {}\nHEXPIRE h 9000 FIELDS 1 f9", repeat("f# old", 3_000));
-    run(client, &format!("{old}\nFLUSHALL\nHSET h f7 new"));
-    assert_eq!(restore(&mesh, "--flushed --merge --rename-prefix old:").succeeded().json["renamed"], 1);
-    assert_eq!([ask(client, "HLEN h"), ask(client, "HGET old:h f7")], ["3000", "old"]);
-    assert_eq!(ask(client, "HMGET h f6 f7 f8 f9 f2000"), "old new old old old");
+    run(client, &format!("{old}\nFLUSHALL\nHSET h f7 old g new"));
+    assert_eq!(restore(&mesh, "--flushed --merge --match h").succeeded().json["merged"], 1);
+    assert_eq!(ask(client, "HLEN h"), "3001");
+    assert_eq!(ask(client, "HMGET h f6 f7 g f9 f2000"), "old old new old old");
     assert_ne!(ask(client, "HTTL h FIELDS 1 f9"), "-1");
     let statistics = ask(client, "INFO commandstats");
     let calls = statistics.lines().find_map(|line| line.strip_prefix("cmdstat_hsetnx:calls=")?.split(',').next());

@@ -39,6 +39,7 @@ impl Value {
 
     fn merged_with(&self, new: &Self) -> Option<Self> {
         match (self, new) {
+            _ if self.is_hidden_by(new) => None,
             (Self::List(old), Self::List(new)) if !old.iter().any(|element| new.contains(element)) => {
                 Some(Self::List([&old[..], &new[..]].concat()))
             }
@@ -109,9 +110,8 @@ impl Options {
 struct Model {
     /// A time just before each flush, and what it deleted.
     flushes: Vec<(u64, Data)>,
-    /// The keys that have been restored, and those that were merged in part, by flush.
+    /// The keys that have been restored, by flush.
     restored: BTreeSet<(usize, Name)>,
-    partly_merged: BTreeSet<(usize, Name)>,
 }
 
 impl Model {
@@ -132,14 +132,12 @@ impl Model {
             }
             let restored = match data.get(name) {
                 _ if options.over => Some(old.clone()),
-                _ if self.partly_merged.contains(&id) => None,
                 Some(new) if new != old => old.merged_with(new).filter(|_| options.merge),
                 _ => Some(old.clone()),
             };
-            let is_whole = restored.as_ref().is_some_and(|value| !old.is_hidden_by(value));
+            let is_whole = restored.is_some();
             if let Some(value) = restored {
                 data.insert(name.clone(), value);
-                self.partly_merged.extend((!is_whole).then(|| id.clone()));
             }
             match &options.prefix {
                 _ if is_whole => {}

@@ -1,6 +1,7 @@
 //! A second run of a restore brings back nothing that the application has removed since the first.
 
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use super::{ask, fill, restore, start_packed};
@@ -115,4 +116,37 @@ fn keys_that_the_first_run_has_lost_to_eviction_do_not_count_as_restored() {
     restore(&mesh, &format!("{backup} --resume")).failed_with("the mesh lost keys");
     restore(&mesh, &format!("{backup} --resume --again")).succeeded();
     assert_eq!(ask(client, "DBSIZE"), "100");
+}
+
+#[test]
+fn keys_that_the_first_run_found_identical_are_restored_after_a_second_mistake() {
+    let mesh = start(small(1));
+    let client = &mut connect(&mesh.nodes[0].client);
+    run(client, &format!("MSET {}{}", repeat("first:# 1", 500), repeat("second:# 1", 500)));
+    let backup = mesh.folder().join("backup").display().to_string();
+    tool(&mesh.nodes[0].client, &["ctl", "backup", &backup]).unwrap();
+    for (mistake, flags) in [("first:#", ""), ("second:#", "--resume")] {
+        run(client, &format!("DEL {}", repeat(mistake, 500)));
+        let restored = restore(&mesh, &format!("{backup} --keep-existing {flags}")).succeeded();
+        assert_eq!((&restored.json["restored"], ask(client, "DBSIZE").as_str()), (&500.into(), "1000"));
+    }
+}
+
+#[test]
+fn the_evictions_of_a_cache_in_another_database_do_not_fail_a_restore() {
+    let mesh = start(small(1));
+    let at = &mesh.nodes[0].client;
+    let client = &mut connect(at);
+    run(client, &format!("MSET {}", repeat("order:# 1", 100)));
+    let backup = mesh.folder().join("backup").display().to_string();
+    tool(at, &["ctl", "backup", &backup]).unwrap();
+    run(client, "DEL order:7\nMESH MEMORY SET DATABASE 1 POLICY allkeys-lru LIMIT 1mb\nSELECT 1");
+    let restored = thread::scope(|scope| {
+        let restoring = scope.spawn(|| restore(&mesh, &format!("{backup} --keep-existing")));
+        for number in (0..).take_while(|_| !restoring.is_finished()) {
+            let _ = client.call(&["SET", &format!("page:{number}"), &"x".repeat(100_000)]);
+        }
+        restoring.join().expect("no panic").succeeded()
+    });
+    assert!(restored.json["restored"] == 1 && restored.stderr.contains("but no restored ones"), "{restored:?}");
 }

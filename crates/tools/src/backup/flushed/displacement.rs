@@ -21,8 +21,9 @@ type KeyFilter<'a> = &'a dyn Fn(&[u8]) -> bool;
 #[derive(Clone, Debug, Args)]
 pub struct Precautions {
     /// With --flushed, first save all flushed keys as backups in this directory: DIRECTORY/1, and DIRECTORY/2 for an earlier flush.
-    #[arg(long, value_name = "DIRECTORY", conflicts_with = "target")]
-    save: Option<PathBuf>,
+    /// With --exact, put the backup of the mesh under this directory, instead of TMPDIR.
+    #[arg(long, value_name = "DIRECTORY", requires = "saving")]
+    pub save: Option<PathBuf>,
     /// With --flushed, restore even if the nodes must give up other flushed keys to make room.
     #[arg(long, conflicts_with_all = ["target", "save"])]
     displace: bool,

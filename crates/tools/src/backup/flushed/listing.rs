@@ -147,7 +147,10 @@ pub fn warning(flushes: &[ListedFlush]) -> Option<String> {
         return Some(format!("this undoes {} flushes; --newest undoes only the last", chosen.len()));
     }
     let chosen_keys: u64 = flushes.iter().filter(|it| it.chosen).map(|it| it.deleted).sum();
-    let larger = flushes.iter().find(|it| !chosen.contains(&it.number) && it.kept > chosen_keys)?;
-    let ListedFlush { wall_ms, database, kept, .. } = larger;
-    Some(format!("a larger flush is not undone: {kept} keys of database {database} at {}", time(*wall_ms)))
+    let left = flushes.iter().filter(|it| !chosen.contains(&it.number) && it.kept > 0);
+    let others = left.clone().map(|it| it.number).collect::<BTreeSet<_>>().len().checked_sub(1)?;
+    let ListedFlush { wall_ms, database, kept, .. } = left.max_by_key(|it| it.kept)?;
+    let which = if *kept > chosen_keys { "a larger" } else { "another" };
+    let more = if others > 0 { format!(", nor are {others} more") } else { String::new() };
+    Some(format!("{which} flush is not undone: {kept} keys of database {database} at {}{more}", time(*wall_ms)))
 }

@@ -10,7 +10,7 @@ use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::{Reader as ChangeReader, put_change};
 use keyval_messages::follow::FollowReply;
 use keyval_messages::shard_log::LoggedWrites;
-use keyval_types::{RangeId, Stamp};
+use keyval_types::{MeshId, RangeId, Stamp};
 
 use super::segment::{Fault, MAX_HEADER_BYTES, Name, RangeWrites, Reader, Record};
 use super::spool::{History, Spool};
@@ -111,6 +111,7 @@ fn has_flush(changes: &[u8]) -> bool {
 
 /// The mesh as of one cut.
 pub struct Replay {
+    pub mesh: MeshId,
     pub cut_ms: u64,
     pub sharded: usize,
     pub libraries: Libraries,
@@ -215,7 +216,7 @@ impl Replay {
 
     pub(super) fn build(store: &Store, point: Point, base: Option<(Data, Manifest)>) -> Result<Self, Failure> {
         let (chain, broken) = chain_to(store, point, base.as_ref().map(|(_, manifest)| manifest))?;
-        let mut replay = Self::start(point, base, broken)?;
+        let mut replay = Self::start(store.mesh, point, base, broken)?;
         let mut is_first = true;
         for (index, (name, length)) in chain.iter().copied().enumerate() {
             store.read_ahead(chain[index..].iter().copied());
@@ -227,7 +228,8 @@ impl Replay {
             if let Err(failure) = added {
                 // The later segments may have all that is needed.
                 let Some((next, _)) = chain.get(index + 1).copied() else { return Err(failure) };
-                replay = Self::start(point, replay.base, Some(Break { next, message: failure.to_string() }))?;
+                replay =
+                    Self::start(store.mesh, point, replay.base, Some(Break { next, message: failure.to_string() }))?;
             }
             let histories = replay.ranges.iter_mut().flat_map(|it| [Some(&mut it.history), it.copy.as_mut()]);
             replay.spool.trim(histories.flatten())?;
@@ -236,10 +238,16 @@ impl Replay {
     }
 
     /// A replay that has no segment yet.
-    fn start(point: Point, base: Option<(Data, Manifest)>, broken: Option<Break>) -> Result<Self, Failure> {
+    fn start(
+        mesh: MeshId,
+        point: Point,
+        base: Option<(Data, Manifest)>,
+        broken: Option<Break>,
+    ) -> Result<Self, Failure> {
         let manifest = base.as_ref().map(|(_, manifest)| manifest);
         let stamps = manifest.map(Manifest::stamps).unwrap_or_default();
         let mut replay = Self {
+            mesh,
             cut_ms: point.wall_ms,
             sharded: 0,
             libraries: manifest.map(|it| it.libraries.clone()).unwrap_or_default(),

@@ -149,6 +149,8 @@ pub struct Account {
     pub flushes: Vec<ListedFlush>,
     /// Which of users, settings and groups were chosen.
     pub includes: Vec<&'static str>,
+    /// With `--exact`, the number of keys that only the mesh had.
+    pub deleted: Option<u64>,
     pub losses: Losses,
     /// What is known to be missing besides the counted keys. Each fails the restore.
     pub shortfalls: Vec<String>,
@@ -175,6 +177,8 @@ struct Summary<'a> {
     source_keys: u64,
     #[serde(flatten)]
     counts: &'a Counts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<u64>,
     /// How much older the data is than the wanted time.
     #[serde(skip_serializing_if = "Option::is_none")]
     behind_ms: Option<u64>,
@@ -241,7 +245,7 @@ impl Account {
             problems.push(format!("internal error: {} of {} keys are accounted for", counts.total(), self.source_keys));
         }
         if !self.losses.are_accepted(cache) {
-            problems.push(self.losses.explain("restore again with --over"));
+            problems.push(self.losses.explain(policy.advice_on_losses()));
         }
         if counts.left > 0 {
             let left =
@@ -288,6 +292,7 @@ impl Account {
             losses: self.losses,
         };
         lines.extend([done.to_string(), counts.describe()]);
+        lines.extend(self.deleted.map(|count| format!("{count} other keys deleted")));
         if counts.renamed > 0 {
             lines.push(name_keys(counts.renamed, "were restored under another name", &counts.renamed_keys));
         }
@@ -296,6 +301,7 @@ impl Account {
             done: &done,
             source_keys: self.source_keys,
             counts,
+            deleted: self.deleted,
             behind_ms,
             flushes: self.flushes,
             dry_run: policy.dry_run,

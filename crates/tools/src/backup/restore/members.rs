@@ -172,9 +172,16 @@ impl<'a, 'h, 'c> Merger<'a, 'h, 'c> {
             }
         }
         for ((index, group), answer) in doubtful.iter().copied().zip(self.ask(&doubtful, Group::read)?) {
-            let Ok(Reply::Array(present)) = answer else {
-                self.note(index, Merge::Partial);
-                continue;
+            let present = match answer {
+                Ok(Reply::Array(present)) => present,
+                Err(why) if !writes => {
+                    self.note(index, refused(why)?);
+                    continue;
+                }
+                _ => {
+                    self.note(index, Merge::Partial);
+                    continue;
+                }
             };
             for (position, element) in present.iter().enumerate() {
                 match group.is_equal(position, element) {

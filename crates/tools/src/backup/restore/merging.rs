@@ -1,6 +1,6 @@
 //! Merges restored collections with those that clients have created since, while they go on writing.
 //!
-//! Sets, hashes and sorted sets get their missing `members`. A list or stream is first built under a
+//! Sets, hashes and sorted sets get their missing `members`, unless any has another value. A list or stream is first built under a
 //! temporary key. A script then joins the two in bounded steps, each of which moves on from the state
 //! that it finds, so it can be repeated.
 
@@ -33,6 +33,7 @@ const MAX_STEP_BYTES: usize = 8 << 20;
 const BUILD_TIME_MS: u64 = 3_600_000;
 
 pub const OTHER_TYPE: &str = "the present value has another type";
+const OTHER_VALUES: &str = "some of the old fields or members have other values now";
 pub const SHARED_ELEMENTS: &str = "the list has some of the old elements already";
 
 /// The result of a merge, from the best to the worst.
@@ -44,7 +45,7 @@ pub enum Merge {
         /// Whether a consumer group will get entries again that it has had.
         redelivers: bool,
     },
-    /// The mesh's value has got the missing members, but keeps other values for some old ones.
+    /// The mesh's value has got the missing members, but a client has given some old ones other values meanwhile.
     Partial,
     Refused(String),
 }
@@ -55,7 +56,18 @@ fn left(why: impl Into<String>) -> Merge {
 
 /// Merges each key with the mesh's, or unless it `writes` tells what that would do.
 pub fn merge(heads: &mut Heads<'_>, keys: &[&Key], writes: bool) -> Result<Vec<Merge>, Failure> {
-    let mut merges = Merger::run(heads, keys, writes)?;
+    let mut merges = Merger::run(heads, keys, false)?;
+    for merge in merges.iter_mut().filter(|merge| **merge == Merge::Partial) {
+        *merge = left(OTHER_VALUES);
+    }
+    if writes {
+        let lacking: Vec<usize> =
+            (0..keys.len()).filter(|index| matches!(merges[*index], Merge::Whole { .. })).collect();
+        let lacking_keys: Vec<&Key> = lacking.iter().map(|index| keys[*index]).collect();
+        for (index, merge) in lacking.into_iter().zip(Merger::run(heads, &lacking_keys, true)?) {
+            merges[index] = merge;
+        }
+    }
     for (key, merge) in keys.iter().zip(&mut merges) {
         match key.value {
             Value::Set(_) | Value::Hash(_) | Value::SortedSet(_) => {}

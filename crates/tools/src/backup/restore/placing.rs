@@ -151,7 +151,12 @@ impl<'a> Placer<'a> {
     pub fn finish(mut self, watch: Option<&TargetWatch>) -> Result<(), Failure> {
         self.flush(false)?;
         if let Some(watch) = watch {
-            self.account.losses = self.writer.losses(watch);
+            let (losses, other_evictions) = self.writer.own_losses(watch);
+            self.account.losses = losses;
+            if other_evictions > 0 {
+                let warning = format!("the mesh evicted {other_evictions} keys meanwhile, but no restored ones");
+                self.account.warnings.push(warning);
+            }
         }
         if !self.account.losses.is_empty() {
             self.marks.add_loss();
@@ -161,7 +166,9 @@ impl<'a> Placer<'a> {
     }
 
     fn record(&mut self, name: &[u8], ticket: Ticket, outcome: Outcome) -> Result<(), Failure> {
-        if outcome.is_final() {
+        // This run has not written an identical key. If a later one misses it, that is another mistake.
+        let is_untouched = matches!(outcome, Outcome::Identical) && !self.policy.undoes_flush;
+        if outcome.is_final() && !is_untouched {
             self.marks.add_restored(ticket);
         }
         let database = self.database();

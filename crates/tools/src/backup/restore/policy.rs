@@ -12,17 +12,21 @@ use super::marks::Earlier;
 /// What becomes of a key that the mesh has or had.
 #[derive(Clone, Debug, Args)]
 pub struct Policy {
+    /// Make the mesh equal to the source: overwrite keys, and delete the keys, libraries and search indexes that the source
+    /// lacks. With --all, that goes for users, settings and groups too. Backs the mesh up first, and compares it afterwards.
+    #[arg(long, conflicts_with_all = ["keep_existing", "merge", "rename_prefix", "conflicts", "resume", "again"])]
+    pub exact: bool,
     /// Restore even if the mesh is not empty, overwriting keys of the same name. Its other keys stay.
     #[arg(long, conflicts_with_all = ["keep_existing", "merge", "rename_prefix", "conflicts", "resume", "again"])]
     pub over: bool,
     /// Restore even if the mesh is not empty, leaving keys of the same name as they are.
     #[arg(long)]
     pub keep_existing: bool,
-    /// Merge lists, sets, hashes, sorted sets and streams with those of the same name. The restored elements come first. A
-    /// present field or score stays, and if it differs, the key also counts as one that exists with another value.
+    /// Merge lists, sets, hashes, sorted sets and streams with those of the same name; name them with --match. The restored
+    /// elements come first. If a field or score differs, nothing of that key is merged.
     #[arg(long)]
     pub merge: bool,
-    /// If a key exists with another value and is not merged in full, restore it with this prefix before its name.
+    /// If a key exists with another value and is not merged, restore it with this prefix before its name.
     #[arg(long, value_name = "PREFIX", value_parser = OsStringValueParser::new().try_map(parse_prefix))]
     pub rename_prefix: Option<Bytes>,
     /// Continue an earlier restore of the same data, and skip the keys that it has restored. --flushed always does.
@@ -65,13 +69,20 @@ impl Policy {
         }
     }
 
+    /// How to write the keys again that the mesh has lost during this run.
+    pub fn advice_on_losses(&self) -> &'static str {
+        if self.overwrites() && !self.over {
+            "restore again with --over"
+        } else if self.over {
+            "run the command again"
+        } else {
+            "run the command again with --again"
+        }
+    }
+
     pub fn advice_on_left(&self) -> String {
         let resume = if self.undoes_flush { "" } else { "--resume and " };
-        let both = match (self.merge, &self.rename_prefix) {
-            (_, Some(_)) => "a new --rename-prefix PREFIX",
-            (true, None) => "--rename-prefix PREFIX",
-            (false, None) => "--merge, --rename-prefix PREFIX or both",
-        };
+        let both = if self.rename_prefix.is_some() { "a new --rename-prefix PREFIX" } else { "--rename-prefix PREFIX" };
         format!("To keep both values, run it again with {resume}{both}. To keep one, pass --keep-existing or --over")
     }
 
@@ -79,7 +90,7 @@ impl Policy {
         if self.resume || self.undoes_flush {
             "That run was interrupted, or the mesh lost keys during it. To write them, add --again"
         } else {
-            "To continue that run, add --resume. To write them again, add --again"
+            "If clients have removed them on purpose, add --resume. After another mistake, add --again"
         }
     }
 }

@@ -4,9 +4,10 @@
 //! - Nothing under the target is closer to that time, whether it is a backup or a cut.
 //! - If damage may hide something closer, the running mesh knows of something closer, or the time is
 //!   in a gap or in doubt, the restore is refused. With `--accept-gaps`, each such refusal is a warning, and the next older data is tried.
+//! - The newest data is refused too if the mesh had lost keys by then, and the target has data from before.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use keyval_control::backups::describe_span;
 use keyval_os::clock::wall_ms;
@@ -99,7 +100,7 @@ pub fn open(
     }
     let open_log = |id| Store::open(target, id, &Cancellation::default());
     search.log = logs.contains(&id).then(|| open_log(id)).transpose()?;
-    let Some((choice, data_ms)) = search.run()? else { return Err(search.nothing_found(mesh)) };
+    let Some((mut choice, data_ms)) = search.run()? else { return Err(search.nothing_found(mesh)) };
 
     // Another mesh with newer data may be the real one, or a new and empty one with the same target.
     if !wanted.is_reached_by(data_ms) {
@@ -112,6 +113,12 @@ pub fn open(
                 return Err(several_meshes(target, id, other));
             }
         }
+    }
+    if let Some(loss) = search.describe_loss(&choice.source) {
+        if wanted.is_newest() && !accepts_gaps {
+            return Err(Failure::Input(format!("{loss}, and --accept-gaps that of {}", time(data_ms))));
+        }
+        choice.warnings.push(loss);
     }
     Ok(choice)
 }
@@ -281,6 +288,19 @@ impl<'a> Search<'a> {
         Some(format!(
             "{} has later writes than the data of {data}, so a clock may have been wrong",
             newer.entry.location
+        ))
+    }
+
+    /// None unless the data is from after ranges had lost all their replicas, and older data is left.
+    fn describe_loss(&self, source: &Source) -> Option<String> {
+        let loss_ms = source.state().ok()?.last_loss_ms?;
+        let cut = self.log.as_ref().and_then(|store| Survey::of(store, &self.backups, loss_ms).last_complete());
+        let backups = self.backups.iter().map(|backup| backup.time_ms).filter(|time_ms| *time_ms < loss_ms);
+        let good_ms = backups.chain(cut.map(|point| point.until_ms)).max()?;
+        Some(format!(
+            "the data is from after the mesh lost keys, at {}; --before {} restores the last data from before that",
+            time(loss_ms),
+            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(good_ms + 1))
         ))
     }
 
