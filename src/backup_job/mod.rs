@@ -3,6 +3,7 @@
 //! The thread is a client of its own node, which forwards its commands to the other heads over the peer links. Nothing waits for the
 //! thread, so a target that hangs delays neither clients nor a shutdown.
 
+pub(crate) mod check;
 pub(crate) mod log;
 mod panics;
 

@@ -34,7 +34,8 @@ fn reports_logs_and_traces_keep_their_bytes() {
         problem: None,
         undoable_until_ms: None,
     };
-    let progress = |follower| Report::Progress(follower, Some(FollowerProgress { as_of_ms: 1, reported_ms: 2 }));
+    let progress =
+        |follower| Report::Progress(follower, Some(FollowerProgress { as_of_ms: 1, reported_ms: 2, failure: None }));
     let mut reports = wrap(variants!(Symptom: Memory, Pause, Errors, Latency, Problem, Flush), |symptom| {
         let problem = Problem { code: "code".into(), grave: true, what: "what".into(), doing: "doing".into() };
         Report::Disturbance(Disturbance {

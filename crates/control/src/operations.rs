@@ -75,6 +75,9 @@ pub struct FollowerStatus {
     pub lag_ms: Option<u64>,
     /// Whether its reports have stopped.
     pub stopped: bool,
+    /// Why it has failed, until it makes progress again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 impl Operations {
@@ -153,7 +156,7 @@ impl Operations {
                     let oldest = self.followers.iter().min_by_key(|(_, it)| it.reported_ms).map(|(it, _)| it.clone());
                     self.followers.retain(|other, _| Some(other) != oldest.as_ref());
                 }
-                self.followers.extend(progress.map(|progress| (follower.clone(), progress)));
+                self.followers.extend(progress.clone().map(|progress| (follower.clone(), progress)));
             }
             Report::Shutdown(node) => {
                 self.shutdowns.retain(|node, _| is_member(*node));
@@ -190,12 +193,13 @@ impl Operations {
         let status = |(follower, progress): (&Follower, &FollowerProgress)| {
             let silent_ms = now_ms.saturating_sub(progress.reported_ms);
             let stopped = silent_ms > STOPPED_MS;
-            let measured_ms = if stopped { now_ms } else { progress.reported_ms };
+            let measured_ms = if stopped || progress.failure.is_some() { now_ms } else { progress.reported_ms };
             (silent_ms < GONE_MS).then(|| FollowerStatus {
                 mirror: if let Follower::Mirror(name) = follower { Some(name.clone()) } else { None },
                 as_of_ms: progress.as_of_ms,
                 lag_ms: (progress.as_of_ms > 0).then(|| measured_ms.saturating_sub(progress.as_of_ms)),
                 stopped,
+                failure: progress.failure.clone(),
             })
         };
         self.followers.iter().filter_map(status).collect()
@@ -214,14 +218,18 @@ impl Operations {
 }
 
 impl FollowerStatus {
-    /// Whether it has stopped, or lags by more than a minute.
+    /// Whether it has stopped or failed, or lags by more than a minute.
     pub fn is_behind(&self) -> bool {
-        self.stopped || self.lag_ms.is_some_and(|lag_ms| lag_ms > MAX_LAG_MS)
+        self.stopped || self.failure.is_some() || self.lag_ms.is_some_and(|lag_ms| lag_ms > MAX_LAG_MS)
     }
 
     /// Its state as a sentence.
     pub fn describe(&self) -> String {
         let name = self.mirror.as_ref().map_or_else(|| "the continuous backup".into(), |it| format!("the mirror {it}"));
+        if let Some(failure) = &self.failure {
+            let lag = self.lag_ms.map(|ms| format!(", and is {} behind", describe_span(ms))).unwrap_or_default();
+            return format!("{name} has failed{lag}: {failure}");
+        }
         match (self.lag_ms.map(describe_span), self.stopped) {
             (Some(lag), false) => format!("{name} is {lag} behind"),
             (Some(lag), true) => format!("{name} has stopped reporting, and is {lag} behind"),
@@ -253,7 +261,7 @@ mod tests {
     #[test]
     fn the_lag_of_a_mirror_grows_once_its_reports_stop() {
         let mut operations = Operations::default();
-        let progress = FollowerProgress { as_of_ms: 99_000, reported_ms: 100_000 };
+        let progress = FollowerProgress { as_of_ms: 99_000, reported_ms: 100_000, failure: None };
         let report = Report::Progress(Follower::Mirror("b".into()), Some(progress));
         operations.record(&report, |_| None);
         assert_eq!(operations.is_new(&report, |_| None), Ok(false));

@@ -92,7 +92,7 @@ fn mirror_report(node: &Node, arguments: &[Bytes]) -> Option<Report> {
         [action, name, lag] if action.eq_ignore_ascii_case(b"report") => {
             let reported_ms = node.now().wall_ms;
             let lag_ms = if lag.eq_ignore_ascii_case(b"none") { reported_ms } else { text(lag)?.parse().ok()? };
-            (name, Some(FollowerProgress { as_of_ms: reported_ms.saturating_sub(lag_ms), reported_ms }))
+            (name, Some(FollowerProgress { as_of_ms: reported_ms.saturating_sub(lag_ms), reported_ms, failure: None }))
         }
         _ => return None,
     };
@@ -149,6 +149,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     }
     node_problems.extend(backups::unscheduled(node));
     node_problems.extend(backups::log_gap(node));
+    node_problems.extend(backups::unreadable(node));
     node_problems.extend(published.as_ref().and_then(|it| node.health.indexing_problem(&it.dictionary)));
     let settings = node.effective_settings();
     let memory_warning = settings.memory_warning().filter(|_| settings.compatibility >= Compatibility::V0_3);

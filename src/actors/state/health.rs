@@ -63,6 +63,8 @@ pub struct Health {
     pub other_meshes: OtherMeshes,
     /// The Unix times between which the continuous backup last had a gap, if this node has seen one end.
     pub backup_log_gap: Latest<Option<(u64, u64)>>,
+    /// The location of a backup that this node could not read at its last check, and why.
+    pub unreadable_backup: Latest<Option<(String, String)>>,
     /// Why the journal cannot be written.
     pub journal_error: Latest<Option<String>>,
     /// Why the archive cannot be written.

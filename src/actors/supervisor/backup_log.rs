@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use actix::Addr;
 use actix_rt::time::{sleep, timeout};
+use keyval_control::backups::storable_error;
 use keyval_control::operations::REPORT_INTERVAL_MS;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Follower, FollowerProgress, Report};
 use keyval_settings::{BackupSettings, Skipped};
-use keyval_types::RangeId;
+use keyval_types::{FeatureLevel, RangeId};
 use tokio::sync::watch::Receiver;
 
 use super::shutdown::order;
@@ -36,6 +37,7 @@ const FIRST_REPORT_DELAY: Duration = Duration::from_secs(3);
 pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>, mut wanted: Receiver<Option<BackupSettings>>) {
     let as_of_ms = Arc::new(AtomicU64::new(0));
     let mut pause = RETRY_PAUSE;
+    let mut last_failure: Option<String> = None;
     loop {
         if wanted.has_changed().is_err() {
             return;
@@ -45,8 +47,9 @@ pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>, mut wanted: Rece
         else {
             let is_turned_off = settings.is_some_and(|settings| !settings.continuous);
             if is_turned_off && node.published().is_some_and(|it| it.dictionary.operations().has_backup_log()) {
-                report(&node, None).await;
+                report(&node, None, None).await;
             }
+            last_failure = None;
             // The feature level may rise without a change of the settings.
             if matches!(timeout(REPORT_INTERVAL, wanted.changed()).await, Ok(Err(_))) {
                 return;
@@ -62,7 +65,7 @@ pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>, mut wanted: Rece
         };
         let failure = tokio::select! {
             ending = &mut ending => ending.ok(),
-            () = report_regularly(&node, &as_of_ms) => None,
+            () = report_regularly(&node, &as_of_ms, last_failure.take()) => None,
             () = async { drop(wanted.wait_for(is_unwanted).await) } => {
                 finish.cancel();
                 if timeout(FINISH_TIMEOUT, &mut ending).await.is_err() {
@@ -73,19 +76,16 @@ pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>, mut wanted: Rece
                 continue;
             }
         };
-        tracing::warn!(
-            "the continuous backup has failed: {}",
-            failure.as_ref().map_or("it cannot start", |it| &it.why)
-        );
+        let why = failure.as_ref().map_or("it cannot start", |it| &it.why);
+        tracing::warn!("the continuous backup has failed: {why}");
+        let stored = as_of_ms.load(Ordering::Relaxed);
+        // A node that is stopping has ended its backup itself.
+        last_failure = (!node.is_stopping()).then(|| storable_error(&format!("{}: {why}", node.me.name)));
+        report(&node, Some(stored), last_failure.as_deref()).await;
         if failure.is_some_and(|failure| failure.has_panicked) {
             return;
         }
-        let stored = as_of_ms.load(Ordering::Relaxed);
         pause = if stored == stored_before { MAX_RETRY_PAUSE.min(2 * pause) } else { RETRY_PAUSE };
-        if node.published().is_some_and(|it| !it.dictionary.operations().has_backup_log()) {
-            // Only a backup that has reported once can be seen to have stopped.
-            report(&node, Some(stored)).await;
-        }
         sleep(pause).await; // deliberate delay: before a retry
     }
 }
@@ -124,23 +124,29 @@ fn skipped_ranges(node: &Node, skip: &Skipped) -> Vec<RangeId> {
     dictionary.ranges().map(|(range, _)| range).filter(is_skipped).collect()
 }
 
-async fn report_regularly(node: &Node, as_of_ms: &AtomicU64) {
+/// The `failure` of the previous attempt is reported until this one has stored a cut.
+async fn report_regularly(node: &Node, as_of_ms: &AtomicU64, mut failure: Option<String>) {
+    let start_ms = as_of_ms.load(Ordering::Relaxed);
     sleep(FIRST_REPORT_DELAY).await; // deliberate delay: until there is progress
     loop {
-        report(node, Some(as_of_ms.load(Ordering::Relaxed))).await;
-        sleep(REPORT_INTERVAL).await; // polling interval
+        let stored_ms = as_of_ms.load(Ordering::Relaxed);
+        failure.take_if(|_| stored_ms != start_ms);
+        report(node, Some(stored_ms), failure.as_deref()).await;
+        sleep(if failure.is_some() { FIRST_REPORT_DELAY } else { REPORT_INTERVAL }).await; // polling interval
     }
 }
 
-/// None says that there is no continuous backup any more.
-async fn report(node: &Node, as_of_ms: Option<u64>) {
+/// Without `as_of_ms`, the report says that there is no continuous backup any more.
+async fn report(node: &Node, as_of_ms: Option<u64>, failure: Option<&str>) {
+    let has_level = node.published().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::FOLLOWER_FAILURES);
+    let failure = failure.filter(|_| has_level).map(str::to_owned);
     let now_ms = node.now().wall_ms;
     // A node that has just taken over has stored nothing yet, but its predecessor has.
     let followers = node.published().map(|it| it.dictionary.operations().followers(now_ms)).unwrap_or_default();
     let earlier_ms = followers.iter().find(|follower| follower.mirror.is_none()).map_or(0, |log| log.as_of_ms);
     // A time in the future is from before a clock was set back.
     let latest = |own_ms: u64| if own_ms > 0 && earlier_ms > now_ms { own_ms } else { own_ms.max(earlier_ms) };
-    let progress = as_of_ms.map(|own_ms| FollowerProgress { as_of_ms: latest(own_ms), reported_ms: now_ms });
+    let progress = as_of_ms.map(|own_ms| FollowerProgress { as_of_ms: latest(own_ms), reported_ms: now_ms, failure });
     let report = Box::new(Report::Progress(Follower::BackupLog, progress));
     let _ = timeout(REPORT_INTERVAL, order(node, MeshOrder::Report(report))).await;
 }

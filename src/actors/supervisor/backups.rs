@@ -15,8 +15,8 @@ use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use super::backup_log;
 use super::shutdown::order;
+use super::{backup_check, backup_log};
 use crate::actors::client::gateway::{self, Gateway};
 use crate::actors::state::node::Node;
 use crate::backup_job::{self, Cancellation, Ending, Request};
@@ -45,6 +45,9 @@ pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>) {
     let (endings, mut ended) = mpsc::unbounded_channel();
     let (wanted_log, log_settings) = watch::channel(None);
     actix_rt::spawn(backup_log::run(node.clone(), gateways.clone(), log_settings));
+    let (backup_to_check, checked_backup) = watch::channel(None);
+    let (replacements, mut replaced) = mpsc::unbounded_channel();
+    actix_rt::spawn(backup_check::run(node.clone(), gateways.clone(), checked_backup, replacements));
     let settings = node.settings.backup.clone();
     let mut runner = Runner { node: node.clone(), gateways, settings, job: Job::Idle, endings };
     let mut input = Input::Timer;
@@ -65,6 +68,8 @@ pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>) {
         }
         let wanted = (has_plan && scheduler.is_runner()).then(|| runner.settings.clone());
         wanted_log.send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
+        let last = scheduler.backup_to_check().cloned();
+        backup_to_check.send_if_modified(|current| std::mem::replace(current, last.clone()) != last);
         let mut refusal = None;
         for effect in effects {
             refusal = runner.perform(effect).await.or(refusal);
@@ -74,6 +79,7 @@ pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>) {
             None => tokio::select! {
                 biased;
                 Some(ending) = ended.recv() => runner.on_ending(ending),
+                Some(location) = replaced.recv() => Input::Replace(location),
                 () = changed => Input::Timer,
                 () = reach(&node, scheduler.deadline()) => Input::Timer,
             },

@@ -1,5 +1,6 @@
 //! The root of the actor tree. Starts the other actors, takes the node into a mesh, and exits the process.
 
+mod backup_check;
 mod backup_log;
 mod backups;
 mod diagnosis;

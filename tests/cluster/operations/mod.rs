@@ -2,6 +2,7 @@
 
 mod alertmanager;
 mod alerts;
+mod backup_health;
 mod backups;
 mod bad_night;
 mod continuous;

@@ -249,6 +249,8 @@ async function seeBackup(page) {
   const add = (status) => Object.assign(status, { backup });
   await withReplies(page, "status", add, async () => {
     for (const text of ["Up to date", /ago, by node-2/, MARKUP]) await see(region(page, "Backups"), text);
+    last.keys = 0;
+    await see(region(page, "Backups"), "Empty");
     backup.failure = { retry_ms: Date.now() };
     for (const text of ["Failed", "Next attempt"]) await see(region(page, "Backups"), text);
   });

@@ -9,6 +9,7 @@
 //! - A backup is named after its scheduled time, so an attempt finds one that its predecessor completed but could not commit.
 //! - A backup covers all scheduled times up to its snapshot. So there is one catch-up, however many times were missed.
 //! - The runner stays the same while it succeeds. So a directory that only this node can see holds all backups.
+//! - One node checks that the last backup can still be read. If not, that node takes another, and so becomes the runner.
 
 mod report;
 mod schedule;
@@ -20,5 +21,5 @@ mod tests;
 pub use keyval_messages::node::backup_change::{Attempt, BackupChange, Completed, Failure, Plan};
 pub use report::{BackupStatus, FullStatus, describe_span, describe_time};
 pub use schedule::{Schedule, TimeZone};
-pub use scheduler::{Effect, Input, Scheduler};
+pub use scheduler::{Effect, Input, Scheduler, storable_error};
 pub use state::Backups;

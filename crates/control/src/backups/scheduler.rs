@@ -45,6 +45,8 @@ pub enum Input {
         /// The backup, or why there is none.
         result: Result<Completed, String>,
     },
+    /// The backup at this location is gone, or of no use. Only the node that [checks](Scheduler::backup_to_check) it says so.
+    Replace(String),
     /// The deadline has come.
     Timer,
 }
@@ -82,6 +84,8 @@ pub struct Scheduler {
     plan: Option<Plan>,
     schedule: Option<Schedule>,
     first_at_once: bool,
+    /// The location from the last [`Input::Replace`].
+    replaced: Option<String>,
     dictionary: Option<Arc<Dictionary>>,
     commander: Option<NodeId>,
     work: Option<Work>,
@@ -100,6 +104,7 @@ impl Scheduler {
             plan: plan.filter(|_| schedule.is_some()),
             schedule,
             first_at_once: false,
+            replaced: None,
             dictionary: None,
             commander: None,
             work: None,
@@ -131,6 +136,21 @@ impl Scheduler {
         })
     }
 
+    /// The last backup, if this node is to check it. That is the task of the node that took it,
+    /// which may be the only one to see its directory, or else of the runner.
+    pub fn backup_to_check(&self) -> Option<&Completed> {
+        let dictionary = self.dictionary.as_ref()?;
+        let backups = dictionary.backups();
+        let last = backups.last().filter(|_| backups.running.is_none() && backups.failure.is_none())?;
+        let taker = backups.ready_nodes(dictionary).into_iter().find(|node| dictionary.name_of(*node) == last.node);
+        let checker = taker.or_else(|| backups.next_runner(dictionary, self.commander));
+        (checker == Some(self.me.0)).then_some(last)
+    }
+
+    fn must_replace(&self) -> bool {
+        self.backup_to_check().is_some_and(|last| self.replaced.as_ref() == Some(&last.location))
+    }
+
     fn decide(&mut self, now: Now, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
         let backups = dictionary.backups();
         let is_admitted = dictionary.member(self.me.0).is_some_and(|member| member.node.incarnation == self.me.1);
@@ -147,7 +167,7 @@ impl Scheduler {
             Some(BackupChange::Register { process: self.me, plan: self.plan.clone(), wall_ms: now.wall_ms })
         } else if let Some(attempt) = own {
             self.run(now, backups, attempt, effects)
-        } else if backups.next_runner(dictionary, self.commander) != Some(self.me.0) {
+        } else if backups.next_runner(dictionary, self.commander) != Some(self.me.0) && !self.must_replace() {
             None
         } else if backups.running.is_some() {
             self.take_over(now, dictionary, suspect_since)
@@ -170,8 +190,8 @@ impl Scheduler {
     fn start_if_due(&mut self, now: Now, dictionary: &Dictionary) -> Option<BackupChange> {
         let (backups, schedule) = (dictionary.backups(), self.schedule.as_ref()?);
         let wait = Duration::from_millis(backups.next_attempt_ms(schedule, now.wall_ms).saturating_sub(now.wall_ms));
-        let is_first = self.first_at_once && backups.last.is_none();
-        if !wait.is_zero() && (!is_first || backups.failure.is_some()) {
+        let is_unscheduled = self.first_at_once && backups.last.is_none() || self.must_replace();
+        if !wait.is_zero() && (!is_unscheduled || backups.failure.is_some()) {
             self.deadline = Some(now.instant + wait.min(MAX_WAIT));
             return None;
         }
@@ -179,7 +199,7 @@ impl Scheduler {
         // Retention goes by names, so a retry under a new, sparser schedule must not be named before the last backup.
         let latest_ms = schedule.latest(now.wall_ms);
         let is_passed = backups.last().is_some_and(|last| (latest_ms..=now.wall_ms).contains(&last.scheduled_ms));
-        let scheduled_ms = if is_passed || is_first { now.wall_ms - now.wall_ms % 1000 } else { latest_ms };
+        let scheduled_ms = if is_passed || is_unscheduled { now.wall_ms - now.wall_ms % 1000 } else { latest_ms };
         let attempt = Attempt { node, scheduled_ms, started_ms: now.wall_ms };
         Some(BackupChange::Start { process: self.me, number: backups.attempts + 1, attempt })
     }
@@ -234,13 +254,18 @@ impl Scheduler {
         let delay_ms = FIRST_RETRY_MS.saturating_mul(growth).min(MAX_RETRY_MS);
         let failure = Failure {
             node: backups.running.as_ref()?.node.clone(),
-            error: error.chars().take(MAX_ERROR_CHARS).map(|it| if it.is_control() { ' ' } else { it }).collect(),
+            error: storable_error(error),
             failed_ms: now.wall_ms,
             retry_ms: (now.wall_ms + delay_ms).min(self.schedule.as_ref()?.next_after(now.wall_ms)),
             count: backups.failures_in_a_row() + 1,
         };
         Some(BackupChange::Fail { number: backups.attempts, failure })
     }
+}
+
+/// An error as one line of bounded length.
+pub fn storable_error(error: &str) -> String {
+    error.chars().take(MAX_ERROR_CHARS).map(|it| if it.is_control() { ' ' } else { it }).collect()
 }
 
 /// Grows with the failures, so that a first backup that is merely large gets enough time in the end.
@@ -267,6 +292,7 @@ impl Machine for Scheduler {
                     work.result = Some(result.map(|backup| Completed { duration_ms, ..backup }));
                 }
             }
+            Input::Replace(location) => self.replaced = Some(location),
             Input::Timer => {}
         }
         self.deadline = None;

@@ -45,11 +45,15 @@ impl Backups {
         self.last.as_ref()
     }
 
+    /// The nodes that have a plan, and could start an attempt.
+    pub(super) fn ready_nodes(&self, dictionary: &Dictionary) -> Vec<NodeId> {
+        let is_ready = |member: &Member| member.serves() && member.standing == MemberState::Up && !member.drains;
+        self.plans.keys().copied().filter(|node| dictionary.member(*node).is_some_and(is_ready)).collect()
+    }
+
     /// The node whose turn it is to start an attempt. None if no node with a plan is up.
     pub(super) fn next_runner(&self, dictionary: &Dictionary, commander: Option<NodeId>) -> Option<NodeId> {
-        let is_ready = |member: &Member| member.serves() && member.standing == MemberState::Up && !member.drains;
-        let ready: Vec<NodeId> =
-            self.plans.keys().copied().filter(|node| dictionary.member(*node).is_some_and(is_ready)).collect();
+        let ready = self.ready_nodes(dictionary);
         let has_had_its_turn = self.running.is_none()
             && self.failure.as_ref().is_some_and(|failure| failure.count.is_multiple_of(FAILURES_PER_RUNNER));
         match self.runner.and_then(|(previous, _)| ready.iter().position(|node| *node == previous)) {

@@ -58,6 +58,7 @@ impl Dictionary {
             Report::Disturbance(report) => report.symptom.feature_level(),
             Report::Stop(..) => FeatureLevel::PLANNED_STOPS,
             Report::Flushes(_) | Report::Deliveries(_) => FeatureLevel::ALERTS,
+            Report::Progress(_, Some(progress)) if progress.failure.is_some() => FeatureLevel::FOLLOWER_FAILURES,
             Report::Progress(..) | Report::Shutdown(_) => FeatureLevel::OPERATIONS,
         };
         self.require_feature_level(level).map_err(|why| format!("a report {why}"))?;

@@ -93,8 +93,8 @@ fn examine(nodes: &[Node], login: &Login) -> Result<String, String> {
     }
     let mut summary = format!("The mesh is healthy. Its {} hosts accept TLS and the password.\n", nodes.len());
     if let Some(last) = backup.as_ref().and_then(|backup| backup.last.as_ref()) {
-        summary +=
-            &format!("The last backup is {}.\n", escape_controls(&format!("{}, by {}", last.location, last.node)));
+        let place = format!("{}, by {}", last.location, last.node);
+        summary += &format!("The last backup is {}. It has {} keys.\n", escape_controls(&place), last.keys);
     }
     Ok(summary)
 }

@@ -44,12 +44,15 @@ pub enum Follower {
 }
 
 /// A follower's progress, in Unix milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowerProgress {
     /// The follower has all writes up to this time. Zero until its first copy is complete.
     pub as_of_ms: u64,
     /// When it said so.
     pub reported_ms: u64,
+    /// Why it has failed, until it makes progress again. Needs feature level 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// What an operator must know of although no node has failed.

@@ -115,7 +115,7 @@ fn the_next_head_continues_from_the_followers_position() {
 /// Reports that the continuous backup has stored its log up to now.
 fn report_stored(mesh: &mut TestMesh) {
     mesh.advance(1);
-    let progress = FollowerProgress { as_of_ms: mesh.now.wall_ms, reported_ms: mesh.now.wall_ms };
+    let progress = FollowerProgress { as_of_ms: mesh.now.wall_ms, reported_ms: mesh.now.wall_ms, failure: None };
     let proposal = Proposal::Report(Box::new(Report::Progress(report::Follower::BackupLog, Some(progress))));
     let entry = LogEntry { wall_ms: Some(mesh.now.wall_ms), observations: Vec::new(), proposal: Some(proposal) };
     let mut dictionary = Dictionary::clone(&mesh.dictionary);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -48,6 +49,8 @@ struct Follower<'a> {
     served: BTreeSet<RangeId>,
     copies: BTreeMap<RangeId, FollowPosition>,
     definitions: Option<Record>,
+    /// The times of the cuts around a gap, until the later one is stored.
+    gap: Option<(u64, u64)>,
     is_busy: bool,
     last_read: Instant,
 }
@@ -69,6 +72,7 @@ pub fn run(job: &Job) -> Result<Infallible, Failure> {
         served: BTreeSet::new(),
         copies: BTreeMap::new(),
         definitions: None,
+        gap: None,
         is_busy: false,
         last_read: Instant::now(),
     };
@@ -92,6 +96,10 @@ impl Follower<'_> {
                     cut_second = second;
                     attempts = 0;
                 }
+            }
+            let stored_ms = self.job.as_of_ms.load(Ordering::Relaxed);
+            if let Some((from_ms, to_ms)) = self.gap.take_if(|(_, to_ms)| stored_ms >= *to_ms) {
+                (self.job.on_gap)(from_ms, to_ms);
             }
             if self.job.finish.is_cancelled() {
                 self.output.finish()?;
@@ -199,7 +207,7 @@ impl Follower<'_> {
             && after.from_ms == began_ms
             && before.to_ms < began_ms
         {
-            (self.job.on_gap)(before.to_ms, after.from_ms);
+            self.gap = Some((before.to_ms, after.from_ms));
         }
         self.output.store_cut(wall_ms())?;
         Ok(true)

@@ -54,7 +54,7 @@ pub struct Job {
     pub is_stopping: Box<dyn Fn() -> bool + Send>,
     /// Receives the time of the last complete cut that is stored.
     pub as_of_ms: Arc<AtomicU64>,
-    /// Is told the Unix times of the complete cuts before and after each gap.
+    /// Is told the Unix times of the complete cuts before and after each gap, once both are stored.
     pub on_gap: Box<dyn Fn(u64, u64) + Send>,
     /// Ends the job once its current segment is stored.
     pub finish: Cancellation,

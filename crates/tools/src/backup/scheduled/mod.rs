@@ -121,6 +121,30 @@ pub fn prune(job: &Job, keep: impl Into<Retention>) -> Result<Pruned, Failure> {
     }
 }
 
+/// Why the backup at a location cannot be restored, as far as its manifest and the length of its data
+/// tell. None also if an object store does not answer.
+pub fn fault_of(location: &Target) -> Option<String> {
+    let condition = match location {
+        Target::Folder(folder) => catalog::examine(folder),
+        Target::Objects(place) => {
+            let listing = Objects::for_job(place, &Cancellation::default()).ok()?.listing("").ok()?;
+            listing.map(|listing| listing.entry.condition)
+        }
+    };
+    match condition {
+        None | Some(Condition::Unfinished) => Some("it is missing".into()),
+        Some(condition) => condition.damage(),
+    }
+}
+
+/// The number of keys in all databases of a mesh.
+///
+/// # Errors
+/// When the mesh is unavailable.
+pub fn count_keys(connect: Connect) -> Result<u64, Failure> {
+    super::count_keys(&mut Connection::with_connector(connect, Cancellation::default()))
+}
+
 /// What the target has under the backup's name, and for how long this node paused writes if the backup is its own.
 type Taken = (Condition, Option<Duration>);
 

@@ -28,5 +28,6 @@ function outcome({ last, running, failure, overdue }) {
   if (failure) return ["bad", "Failed"];
   if (overdue) return ["warn", "Overdue"];
   if (running) return ["busy", "Running"];
+  if (last?.keys === 0) return ["note", "Empty"];
   return last ? ["good", "Up to date"] : ["note", "Scheduled"];
 }
