@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the pinned libraries that the programs in this folder need, into KEYVAL_PROGRAMS (default: target/programs).
 #
-#   tests/programs/install.sh [python] [arq] [search] [javascript] [redis-om] [browser] [linters]
+#   tests/programs/install.sh [python] [arq] [search] [valkey] [javascript] [redis-om] [browser] [linters]
 #
 # A set that is up to date is left alone. Sidekiq, Predis and Chromium come from the system:
 #
@@ -33,12 +33,13 @@ install_set() {
   cp "$sources/$3" "$folder/pins"
 }
 
-[ $# -gt 0 ] || set -- python arq search javascript redis-om browser
+[ $# -gt 0 ] || set -- python arq search valkey javascript redis-om browser
 for name in "$@"; do
   case $name in
     python) install_set python with_pip python/requirements.txt ;;
     arq) install_set arq with_pip python/requirements-arq.txt ;;
     search) install_set search with_pip python/requirements-search.txt ;;
+    valkey) install_set valkey with_pip python/requirements-valkey.txt ;;
     redis-om) install_set redis-om with_npm redis-om/package-lock.json ;;
     javascript) install_set javascript with_npm javascript/package-lock.json ;;
     browser) install_set browser with_npm browser/package-lock.json ;;

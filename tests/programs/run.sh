@@ -24,6 +24,7 @@ case $program in
     case $module in
       arq_*) libraries=arq ;;
       search_*) libraries=search ;;
+      valkey_*) libraries=valkey ;;
       *) libraries=python ;;
     esac
     require_set $libraries

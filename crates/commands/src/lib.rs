@@ -67,7 +67,7 @@ mod tests;
 
 /// Recognizes client libraries that need a reply of their own.
 pub mod libraries {
-    pub use crate::discovery::{is_go_redis_probe, subscribes_on_one_node};
+    pub use crate::discovery::{is_go_redis_probe, reads_search_arrays, subscribes_on_one_node};
 }
 
 #[doc(hidden)]

@@ -36,9 +36,12 @@ pub enum Compatibility {
     #[serde(rename = "0.5")]
     V0_5,
     /// Release 0.6.0.
-    #[default]
     #[serde(rename = "0.6")]
     V0_6,
+    /// Release 0.7.0.
+    #[default]
+    #[serde(rename = "0.7")]
+    V0_7,
 }
 
 impl Compatibility {
@@ -46,10 +49,10 @@ impl Compatibility {
     pub const KEY: &str = "compatibility";
 
     /// All values, oldest first.
-    pub const ALL: [Self; 5] = [Self::V0_2, Self::V0_3, Self::V0_4, Self::V0_5, Self::V0_6];
+    pub const ALL: [Self; 6] = [Self::V0_2, Self::V0_3, Self::V0_4, Self::V0_5, Self::V0_6, Self::V0_7];
 
     /// The value of a new mesh.
-    pub const NEWEST: Self = Self::V0_6;
+    pub const NEWEST: Self = Self::V0_7;
 
     /// The value in effect in a mesh.
     pub fn of(dictionary: &Dictionary) -> Self {
@@ -58,7 +61,9 @@ impl Compatibility {
 
     /// The value of a mesh that is founded at this feature level.
     pub(crate) fn of_level(level: FeatureLevel) -> Self {
-        if level >= FeatureLevel::PARTIAL_FAILURES {
+        if level >= FeatureLevel::SLOW_DISKS {
+            Self::V0_7
+        } else if level >= FeatureLevel::PARTIAL_FAILURES {
             Self::V0_6
         } else if level >= FeatureLevel::REDIS_VERSION {
             Self::V0_5
@@ -77,6 +82,7 @@ impl Compatibility {
             Self::V0_2 | Self::V0_3 | Self::V0_4 => FeatureLevel::COMPATIBILITY,
             Self::V0_5 => FeatureLevel::REDIS_VERSION,
             Self::V0_6 => FeatureLevel::PARTIAL_FAILURES,
+            Self::V0_7 => FeatureLevel::SLOW_DISKS,
         }
     }
 
@@ -88,6 +94,7 @@ impl Compatibility {
             Self::V0_4 => "0.4",
             Self::V0_5 => "0.5",
             Self::V0_6 => "0.6",
+            Self::V0_7 => "0.7",
         }
     }
 
@@ -367,6 +374,14 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         after: "auto",
         effect: "From half of a memory limit on, idle values are compressed. More data then fits, and needs more disk space.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_7,
+        subject: Subject::Behaviour,
+        name: "the replies of FT.* to GLIDE",
+        before: "maps",
+        after: "arrays",
+        effect: "GLIDE's search functions work in RESP3. A program that sends FT.* as a custom command gets the replies of RESP2.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.
@@ -387,9 +402,9 @@ mod tests {
         for text in ["0.3", "0.3.0", "v0.3.12", " 0.3\n"] {
             assert_eq!(text.parse(), Ok(Compatibility::V0_3), "{text:?}");
         }
-        for text in ["", "0.30", "0.3.", "0.7", "3", "0.3.x"] {
+        for text in ["", "0.30", "0.3.", "0.8", "3", "0.3.x"] {
             let error = text.parse::<Compatibility>().unwrap_err();
-            assert!(error.contains("one of 0.2, 0.3, 0.4, 0.5, 0.6"), "{error}");
+            assert!(error.contains("one of 0.2, 0.3, 0.4, 0.5, 0.6, 0.7"), "{error}");
         }
     }
 

@@ -10,8 +10,9 @@ pub enum Error {
     /// `FT.DROPINDEX` names no index.
     #[error("Unknown Index name")]
     UnknownIndexToDrop,
-    /// A query names no index. See [`Error::no_such_index`].
-    #[error("{0}: no such index")]
+    /// A query names no index. Programs for Redis look for "no such index", and those for
+    /// valkey-search for "not found". See [`Error::no_such_index`].
+    #[error("Index not found: {0}: no such index")]
     NoSuchIndex(String),
     /// `FT.CURSOR READ` names no cursor.
     #[error("Cursor not found, id: {0}")]

@@ -151,7 +151,7 @@ fn a_mesh_of_0_4_0_stays_redis_7_for_its_clients_until_its_compatibility_is_rais
 
     change_to(&mesh, "0.5");
     until_reported("8.4.0");
-    pinned::expect(&mut admin, &[("FT.INFO absent", "-absent: no such index")]);
+    pinned::expect(&mut admin, &[("FT.INFO absent", "-Index not found: absent: no such index")]);
     let denied = "-NOPERM User app has no permissions to run the 'ft.alter' command";
     pinned::expect(&mut user, &[("FT.SEARCH fresh *", "[0]"), ("FT.ALTER fresh SCHEMA ADD u TEXT", denied)]);
     assert!(!ask(&mut admin, "ACL CAT write").contains("ft.create"));
@@ -178,7 +178,7 @@ fn the_tools_follow_the_defaults_of_the_mesh_and_a_restore_brings_them_along() {
 
     keyval(&["ctl", "--at", at, "backup", &path("backup")]);
     keyval(&["restore", &path("backup"), "--at", &new.nodes[0].client]);
-    assert_eq!(setting(&new, 0, "compatibility"), "0.6");
+    assert_eq!(setting(&new, 0, "compatibility"), "0.7");
     keyval(&["restore", &path("backup"), "--over", "--settings", "--at", &new.nodes[0].client]);
     assert_eq!(setting(&new, 0, "compatibility"), "0.2");
 }

@@ -27,11 +27,12 @@ const OTHER_PROGRAMS: [&str; 6] = [
     "javascript/socket_io.js",
 ];
 
-const SEARCH_PROGRAMS: [&str; 5] = [
+const SEARCH_PROGRAMS: [&str; 6] = [
     "python/search_langgraph.py",
     "python/search_redisvl.py",
     "python/search_langchain.py",
     "python/search_redis_om.py",
+    "python/valkey_stores.py",
     "redis-om/search_entities.js",
 ];
 

@@ -1,5 +1,7 @@
 //! What a client sees of the `FT.*` commands, whichever node it asks.
 
+use std::io::{BufRead, BufReader, Write};
+
 use super::{CREATE, PATIENCE, count, single_node, spread_mesh, write_books};
 use crate::client::Client;
 use crate::cross_range::loads::{counter, write_all};
@@ -49,7 +51,10 @@ fn a_search_on_any_node_sees_existing_keys_and_every_earlier_write() {
     expect(&mut second, &[("FT.DROPINDEX current DD", "OK"), ("DBSIZE", "2")]);
     expect(
         &mut first,
-        &[("FT.SEARCH current *", "-current: no such index"), ("FT.INFO books", "-books: no such index")],
+        &[
+            ("FT.SEARCH current *", "-Index not found: current: no such index"),
+            ("FT.INFO books", "-Index not found: books: no such index"),
+        ],
     );
 }
 
@@ -63,7 +68,7 @@ fn a_script_reads_the_definition_of_an_index_that_its_user_may_use() {
     };
     expect(&mut client, &[(CREATE, "OK"), ("ACL SETUSER narrow on nopass +@all ~books", "OK")]);
     assert_eq!(describe(&mut client, "books"), "[books 3]");
-    assert_eq!(describe(&mut client, "films"), "films: no such index");
+    assert_eq!(describe(&mut client, "films"), "Index not found: films: no such index");
     expect(&mut client, &[("AUTH narrow x", "OK")]);
     assert!(describe(&mut client, "books").starts_with("NOPERM"));
 }
@@ -83,7 +88,7 @@ fn json_expiry_databases_and_flushes_reach_the_index() {
             ("PEXPIREAT a 1", "1"),
             ("FT.SEARCH books *", "[0]"),
             ("SELECT 0", "OK"),
-            ("FT.SEARCH books *", "-books: no such index"),
+            ("FT.SEARCH books *", "-Index not found: books: no such index"),
             (CREATE, "OK"),
             ("HSET book:1 genre novel number 1", "2"),
             ("HPEXPIRE book:1 100 FIELDS 1 genre", "[1]"),
@@ -192,4 +197,20 @@ fn a_hybrid_query_has_one_reply_on_every_node_and_layout() {
             assert!(page.ends_with(&format!("{row}] {cursor}]")), "{page}");
         }
     }
+}
+
+#[test]
+fn glide_gets_the_arrays_of_resp2_unless_the_mesh_keeps_older_defaults() {
+    let mesh = single_node();
+    expect(&mut connect(&mesh, 0), &[(CREATE, "OK")]);
+    let reply_type = |library: &str| {
+        let mut stream = std::net::TcpStream::connect(&mesh.nodes[0].client).expect("a connection");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        write!(stream, "HELLO 3\r\nCLIENT SETINFO LIB-NAME {library}\r\nFT.SEARCH books *\r\n").expect("a write");
+        let mut lines = BufReader::new(stream).lines().map(|line| line.expect("a line"));
+        lines.find(|line| line == "+OK").and_then(|_| lines.next()?.chars().next())
+    };
+    assert_eq!(["GlidePySync(langchain-aws)", "redis-py"].map(reply_type), [Some('*'), Some('%')]);
+    mesh.ctl(0, &["compatibility", "0.6"]).expect("a report");
+    until("GLIDE gets a map", PATIENCE, || reply_type("GlidePy") == Some('%'));
 }

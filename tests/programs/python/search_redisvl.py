@@ -64,9 +64,6 @@ def fusions(index, walking):
 
 def products(storage, algorithm, protocol):
     vector = {"dims": DIMENSIONS, "algorithm": algorithm, "distance_metric": "cosine"}
-    if algorithm == "svs-vamana":
-        # RedisVL cannot read back the "NO_COMPRESSION" that FT.INFO has otherwise.
-        vector["compression"] = "LVQ8"
     schema = {
         "index": {"name": "products", "prefix": "product", "storage_type": storage},
         "fields": [

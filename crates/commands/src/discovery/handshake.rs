@@ -46,6 +46,15 @@ pub fn is_go_redis_probe(state: &ConnectionState, spec: &Spec, opens_in_lower_ca
 
 /// Whether the client is a cluster client that subscribes on one node for the whole cluster, as valkey-glide does in every language.
 pub fn subscribes_on_one_node(state: &ConnectionState) -> bool {
+    is_glide(state)
+}
+
+/// Whether the client reads the search replies of RESP2 in either protocol, because valkey-search has no others.
+pub fn reads_search_arrays(state: &ConnectionState) -> bool {
+    is_glide(state)
+}
+
+fn is_glide(state: &ConnectionState) -> bool {
     state.library.starts_with("Glide")
 }
 

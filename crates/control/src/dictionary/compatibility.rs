@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn an_upgraded_mesh_keeps_the_value_of_its_last_release_also_in_a_snapshot() {
-        let histories: [(&[u16], &str); 11] = [
+        let histories: [(&[u16], &str); 13] = [
             (&[1], "0.2"),
             (&[1, 8, 10], "0.2"),
             (&[8, 10], "0.2"),
@@ -66,6 +66,8 @@ mod tests {
             (&[11], "0.5"),
             (&[11, 12], "0.5"),
             (&[12], "0.6"),
+            (&[12, 13], "0.6"),
+            (&[13], "0.7"),
         ];
         for (levels, expected) in histories {
             let dictionary = mesh(levels);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Definition, Field, FieldType, KEY_TYPES};
-use crate::arguments::name_of;
+use crate::arguments::{keyword, name_of};
 use crate::limits::MAX_CURSORS;
 use crate::reply::{Protocol, Reply};
 use crate::text::Language;
@@ -195,9 +195,12 @@ fn describe_field(field: &Field, protocol: Protocol) -> Reply {
                 let size = |name, default| Reply::count(field.tuning(name).unwrap_or(default));
                 entries.push(("graph_max_degree", size("GRAPH_MAX_DEGREE", 32)));
                 entries.push(("construction_window_size", size("CONSTRUCTION_WINDOW_SIZE", 200)));
-                let compression = tuning.get("COMPRESSION").cloned();
-                entries.push(("compression", Reply::Bulk(compression.clone().unwrap_or("NO_COMPRESSION".into()))));
-                entries.extend(compression.map(|_| ("training_threshold", size("TRAINING_THRESHOLD", 10_240))));
+                // RedisVL fails on a compression that it does not know, and it has no name for none.
+                let compression = tuning.get("COMPRESSION").filter(|name| keyword(name) != "NO_COMPRESSION");
+                if let Some(compression) = compression {
+                    entries.push(("compression", Reply::Bulk(compression.clone())));
+                    entries.push(("training_threshold", size("TRAINING_THRESHOLD", 10_240)));
+                }
                 entries.extend(field.tuning("REDUCE").map(|dimensions| ("reduced_dim", Reply::count(dimensions))));
             }
         }

@@ -30,6 +30,7 @@ use crate::definition::Definition;
 use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::{MAX_ROWS, MAX_TERMS};
 use crate::pipeline::{End, Plan};
+use crate::scanner::Scanner;
 use crate::text::Language;
 
 /// A longer page is worth loading at once, unless most rows before it are skipped. Loading it late
@@ -154,6 +155,7 @@ impl Query {
 struct Common<'a> {
     text: &'a Bytes,
     options: QueryOptions,
+    has_dialect: bool,
     scorer: Scorer,
     /// The number of arguments after the query string.
     arguments: usize,
@@ -167,6 +169,7 @@ impl<'a> Common<'a> {
         Self {
             text,
             options: QueryOptions { dialect: 1, language: definition.language, ..QueryOptions::default() },
+            has_dialect: false,
             scorer: Scorer::default(),
             arguments: rest.0.len(),
             argument_bytes: text.len() + rest.0.iter().map(Bytes::len).sum::<usize>(),
@@ -194,6 +197,7 @@ impl<'a> Common<'a> {
                 let dialect = rest.number("DIALECT").ok().filter(|dialect| (1..=4).contains(dialect));
                 let message = "DIALECT requires a non negative integer >=1 and <= 4";
                 self.options.dialect = dialect.ok_or_else(|| Error::invalid(message))?;
+                self.has_dialect = true;
             }
             "TIMEOUT" => {
                 let milliseconds = rest.number::<u64>("TIMEOUT")?.min(u32::MAX.into());
@@ -229,10 +233,27 @@ impl<'a> Common<'a> {
     }
 
     /// The condition of the query string, and of the nodes that `filters` makes from other options.
+    ///
+    /// Programs for valkey-search send `KNN` without `DIALECT`. It is an error in the default
+    /// dialect, so such a query is read in dialect 2.
     fn condition(
+        &mut self,
+        definition: &Definition,
+        filters: impl Fn(&mut Builder<'_>) -> Result<Vec<Node>>,
+    ) -> Result<Condition> {
+        match self.condition_in_dialect(definition, &filters) {
+            Err(_) if !self.has_dialect && mentions_nearest(self.text) => {
+                self.options.dialect = 2;
+                self.condition_in_dialect(definition, &filters)
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn condition_in_dialect(
         &self,
         definition: &Definition,
-        filters: impl FnOnce(&mut Builder<'_>) -> Result<Vec<Node>>,
+        filters: impl Fn(&mut Builder<'_>) -> Result<Vec<Node>>,
     ) -> Result<Condition> {
         let mut builder = Builder::new(definition, &self.options);
         let (mut root, nearest) = parser::parse(self.text, &mut builder)?;
@@ -243,6 +264,15 @@ impl<'a> Common<'a> {
         builder::reorder(&mut root);
         Ok(builder.finish(root, nearest))
     }
+}
+
+/// Whether a query string has `=>[KNN`, with any spaces.
+fn mentions_nearest(text: &[u8]) -> bool {
+    let Ok(mut scanner) = Scanner::new(text) else { return false };
+    memchr::memmem::find_iter(text, b"=>").any(|arrow| {
+        scanner.offset = arrow;
+        scanner.eat("=>") && scanner.eat("[") && scanner.eat("KNN")
+    })
 }
 
 /// Reads the offset and the count of `LIMIT`.

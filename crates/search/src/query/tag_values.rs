@@ -17,7 +17,7 @@ pub(super) fn parse(definition: &Arc<Definition>, name: &Bytes) -> Result<Query>
         return Err(Error::invalid("Not a tag field"));
     }
     let everything = Bytes::from_static(b"*");
-    let common = Common::new(definition, &everything, Arguments(&[]));
+    let mut common = Common::new(definition, &everything, Arguments(&[]));
     let condition = common.condition(definition, |_| Ok(Vec::new()))?;
     let mut planner = Planner::new(definition, &condition, common.options.dialect)?;
     planner.named_input(name, Origin::Tags(position))?;

@@ -3,7 +3,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use keyval_commands::libraries::reads_search_arrays;
 use keyval_commands::{Spec, with_categories_of};
+use keyval_control::compatibility::Compatibility;
 use keyval_control::indexes::IndexEdit;
 use keyval_engine::commands::{Args, arg_list, flush};
 use keyval_messages::client::{CommandArgsVec, Reply};
@@ -45,10 +47,7 @@ impl Session {
             router: self.core.router.clone(),
             client: self.core.client.id,
             database: self.core.connection.database(),
-            protocol: match self.core.connection.protocol() {
-                Protocol::Resp2 => keyval_search::Protocol::Resp2,
-                Protocol::Resp3 => keyval_search::Protocol::Resp3,
-            },
+            protocol: self.search_protocol(),
             user_name: Bytes::copy_from_slice(self.core.connection.state.user_name()),
             permissions: Permissions {
                 user: self.login.user(),
@@ -60,6 +59,17 @@ impl Session {
         };
         // The future is large, and would be copied at each step of spawning it.
         Box::pin(async move { searcher.run(&arguments).await })
+    }
+
+    /// The shape of the search replies that the client reads.
+    fn search_protocol(&self) -> keyval_search::Protocol {
+        let connection = &self.core.connection;
+        let gets_arrays =
+            reads_search_arrays(&connection.state) && self.core.node.settings.compatibility >= Compatibility::V0_7;
+        match connection.protocol() {
+            Protocol::Resp3 if !gets_arrays => keyval_search::Protocol::Resp3,
+            Protocol::Resp2 | Protocol::Resp3 => keyval_search::Protocol::Resp2,
+        }
     }
 
     /// Whether to read the socket during a search, which is how the session notices that the client has gone. A long pipeline is
