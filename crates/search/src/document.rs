@@ -66,6 +66,12 @@ pub trait Source {
     fn includes(&self, _partition: u32, _key: &Bytes) -> bool {
         true
     }
+
+    /// Whether [`includes`](Self::includes) may refuse a key. If not, a query may count keys
+    /// without asking.
+    fn is_selective(&self) -> bool {
+        false
+    }
 }
 
 /// Returns the document that a query is looking at. Most queries never need it, so it is read from

@@ -10,10 +10,11 @@
 //! definition [covers](Definition::covers), and never stores or sends an index.
 //!
 //! An index turns each document into a *record*, the sorted list of its words, tags and numbers,
-//! and lists the document under each of them. Those lists only narrow a query down. Whether a
-//! document matches, and its score, are decided on its record. A document without an index is
-//! turned into the same record and checked by the same code, so a *scan* gives the same result.
-//! Tests compare the two.
+//! and lists the document under each of them. Those lists, the *postings*, give the candidates of
+//! a query, and a bound of each one's score. A candidate that could enter the page is checked
+//! against its record, and so is any of which the postings cannot tell whether it matches. A
+//! document without an index is turned into the same record and checked by the same code, so a
+//! *scan* gives the same result. Tests compare the two.
 //!
 //! # Queries
 //!
@@ -41,15 +42,18 @@
 //!
 //! # Invariants
 //!
+//! - A row has the values of one version of its document, and that version matched.
 //! - A run sees no key twice. It sees every key that exists and matches from its first step to its
 //!   last, and none that is removed or expired when the run reaches it.
-//! - A row has the values of one version of its document, and that version matched.
 //! - On keys that do not change, the reply does not depend on how they are divided among partitions
 //!   and workers, on the order of the writes, on the budgets, or on whether they are indexed. Ties
 //!   go to the lesser key, and sums are exact until their last rounding.
+//! - The exception to the last two is `KNN` on an `HNSW` or `SVS-VAMANA` field, which may return a farther
+//!   document in place of a nearer one. It returns no fewer than a scan would.
 //! - No document, definition or query causes a panic. What exceeds the [`limits`] is an [`Error`],
 //!   or for a document a failure that `FT.INFO` counts.
-//! - A slice exceeds its budget by at most one pass over one document or row, whatever the query.
+//! - A slice exceeds its budget by at most one pass over one document, row, block or cell, whatever
+//!   the query.
 //! - Nothing reads a clock. Times are numbers on any one clock of the caller's.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -64,6 +68,7 @@ pub mod fuzz;
 mod geo;
 mod index;
 pub mod limits;
+mod offsets;
 mod pipeline;
 mod query;
 mod record;
@@ -83,5 +88,6 @@ pub use error::Error;
 pub use index::{Index, Partitions};
 pub use query::{CursorOptions, HybridQuery, Query, QueryKind, TermStatistics};
 pub use reply::{Protocol, Reply};
-pub use run::{Completion, Loading, Merge, Partial, Partials, QueryRun, Rows, StatisticsRun};
+pub use run::{Completion, Effort, Loading, Merge, Partial, Partials, QueryRun, Rows, StatisticsRun};
 pub use settings::describe_settings;
+pub use vector::CellSizes;

@@ -6,6 +6,7 @@ mod guests;
 mod protection;
 mod restarts;
 mod tools;
+mod vectors;
 
 use std::time::Duration;
 

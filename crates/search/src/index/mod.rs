@@ -1,28 +1,35 @@
 //! The index of one definition on one worker.
 
 mod block;
+mod bounds;
 mod candidates;
+mod coverage;
 mod postings;
+mod vectors;
 mod walk;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use roaring::RoaringBitmap;
 
-pub(crate) use block::Slot;
-use block::{BLOCK_IDS, Block};
-pub(crate) use candidates::Gathering;
+pub(crate) use block::{Block, Slot};
+pub(crate) use bounds::{Bounder, ScoreBound};
+pub(crate) use candidates::{Gathering, offsets_from};
+pub(crate) use coverage::Coverage;
 use postings::{Posting, Postings};
-pub(crate) use walk::Walk;
+pub(crate) use walk::{Batch, Walk};
 
 use crate::budget::Budget;
 use crate::definition::{Definition, IndexStatistics};
 use crate::document::Document;
+use crate::offsets::BLOCK_IDS;
 use crate::record::term::{self, Kind};
 use crate::record::{Analysis, Expiry, Record, analyze, digest};
+use crate::vector::{CellSizes, Cells};
 
 /// Bytes of a key's entry in its partition, with the count of its references.
 const KEY_BYTES: usize = 100;
@@ -88,12 +95,20 @@ pub struct Index {
     /// The documents that have a field with an expiry. Every query asks for those that are outdated.
     with_expiring_fields: usize,
     document_bytes: usize,
-    vector_bytes: usize,
+    column_bytes: usize,
+    /// By the position of the field. None is empty.
+    cells: BTreeMap<usize, Cells>,
+    cell_sizes: CellSizes,
 }
 
 impl Index {
     /// An empty index.
     pub fn new(definition: Arc<Definition>) -> Self {
+        Self::with_cell_sizes(definition, CellSizes::default())
+    }
+
+    /// Like [`Index::new`], with another size of the cells of its vector fields.
+    pub fn with_cell_sizes(definition: Arc<Definition>, cell_sizes: CellSizes) -> Self {
         Self {
             definition,
             version: 0,
@@ -107,7 +122,9 @@ impl Index {
             postings: Postings::default(),
             with_expiring_fields: 0,
             document_bytes: 0,
-            vector_bytes: 0,
+            column_bytes: 0,
+            cells: BTreeMap::new(),
+            cell_sizes,
         }
     }
 
@@ -214,12 +231,12 @@ impl Index {
         let outdated = self.postings.range(Bound::Included(&Kind::FieldExpiry.instant(0)), &end);
         outdated.map(|(_, posting)| posting).find_map(|posting| {
             let live = |id| {
-                let slot = self.slot(id)?;
-                Some((self.partitions[slot.handle as usize].number?, slot.key.clone()))
+                let handle = self.block(id).summary(id as u8).handle;
+                Some((self.partitions[handle as usize].number?, self.slot(id)?.key.clone()))
             };
             match posting {
-                Posting::One(id) => live(*id),
-                Posting::Many(ids) => ids.iter().find_map(live),
+                Posting::One { id, .. } => live(*id),
+                Posting::Many(bitmaps) => bitmaps.ids.iter().find_map(live),
             }
         })
     }
@@ -227,7 +244,7 @@ impl Index {
     /// Bytes of memory, including those of removed partitions that are not reclaimed yet. It is an
     /// estimate that costs nothing to read, and is 0 for an index without keys.
     pub fn memory(&self) -> usize {
-        self.document_bytes + self.vector_bytes + self.postings.bytes()
+        self.document_bytes + self.vector_bytes() + self.postings.bytes()
     }
 
     /// The counts of these partitions, and the terms and the memory of the whole index.
@@ -235,7 +252,7 @@ impl Index {
         let mut statistics = IndexStatistics {
             terms: self.postings.len() as u64,
             posting_bytes: self.postings.bytes() as u64,
-            vector_bytes: self.vector_bytes as u64,
+            vector_bytes: self.vector_bytes() as u64,
             document_bytes: self.document_bytes as u64,
             ..IndexStatistics::default()
         };
@@ -259,6 +276,16 @@ impl Index {
         self.chosen(partitions).fold((0, 0), |sums, partition| (sums.0 + partition.documents, sums.1 + partition.words))
     }
 
+    /// The documents of all partitions, including the removed ones.
+    fn len(&self) -> u64 {
+        u64::from(self.next_id) - self.free_ids.len()
+    }
+
+    /// The block of an id that has been in use.
+    pub(crate) fn block(&self, id: u32) -> &Block {
+        &self.blocks[(id / BLOCK_IDS) as usize]
+    }
+
     pub(crate) fn slot(&self, id: u32) -> Option<&Slot> {
         self.blocks.get((id / BLOCK_IDS) as usize)?.slot(id as u8)
     }
@@ -268,8 +295,8 @@ impl Index {
     }
 
     /// The partition of a document, if it is one of these.
-    pub(crate) fn partition_among(&self, slot: &Slot, partitions: &Partitions) -> Option<u32> {
-        self.partitions[slot.handle as usize].number.filter(|number| partitions.contains(*number))
+    pub(crate) fn partition_among(&self, block: &Block, offset: u8, partitions: &Partitions) -> Option<u32> {
+        self.partitions[block.summary(offset).handle as usize].number.filter(|number| partitions.contains(*number))
     }
 
     /// Notes a write that has changed at most the expiry of what the index has of a document.
@@ -297,12 +324,12 @@ impl Index {
         key: Bytes,
         old_id: Option<u32>,
         analysis: Analysis,
-        digest: Option<u64>,
+        digest: Option<NonZeroU64>,
         budget: &mut Budget,
     ) -> u32 {
         budget.spend(analysis.work());
         let Analysis { record, vectors, .. } = analysis;
-        let old = old_id.map(|id| self.take_slot(id));
+        let old = old_id.map(|id| self.take_slot(id, budget));
         let id = old_id.unwrap_or_else(|| self.new_id());
         self.repost(id, old.as_ref().map(|slot| &slot.record), Some(&record), budget);
 
@@ -312,15 +339,11 @@ impl Index {
         partition.records += record.len() as u64;
         self.document_bytes += record.size();
         let created = old.map_or(self.version, |slot| slot.created);
-        let slot = Slot { key, record, digest, handle, created, changed: self.version };
-        let definition = self.definition.clone();
-        self.edit_block(id, |block| {
-            block.put(id as u8, slot);
-            for (field, vector) in vectors {
-                let vector_type = definition.fields[field].vector().expect("only vector fields have vectors");
-                block.columns.entry(field).or_default().push(vector_type, id as u8, &vector);
-            }
-        });
+        let slot = Slot { key, record, digest, created, changed: self.version };
+        self.edit_block(id, |block| block.put(id as u8, handle, slot));
+        for (field, vector) in vectors {
+            self.add_vector(id, field, &vector, budget);
+        }
         id
     }
 
@@ -348,14 +371,15 @@ impl Index {
     }
 
     fn erase(&mut self, id: u32, budget: &mut Budget) {
-        let slot = self.take_slot(id);
+        let slot = self.take_slot(id, budget);
         self.repost(id, Some(&slot.record), None, budget);
         self.free_ids.insert(id);
     }
 
-    fn take_slot(&mut self, id: u32) -> Slot {
-        let slot = self.edit_block(id, |block| block.take(id as u8));
-        let partition = &mut self.partitions[slot.handle as usize];
+    fn take_slot(&mut self, id: u32, budget: &mut Budget) -> Slot {
+        self.remove_vectors(id, budget);
+        let (handle, slot) = self.edit_block(id, |block| block.take(id as u8));
+        let partition = &mut self.partitions[handle as usize];
         partition.documents -= 1;
         partition.words -= u64::from(slot.record.words);
         partition.records -= slot.record.len() as u64;
@@ -363,14 +387,12 @@ impl Index {
         slot
     }
 
-    /// Changes the block of an id, and accounts for its memory.
+    /// Changes the block of an id, and accounts for the memory of its slots.
     fn edit_block<T>(&mut self, id: u32, edit: impl FnOnce(&mut Block) -> T) -> T {
         let block = &mut self.blocks[(id / BLOCK_IDS) as usize];
         self.document_bytes -= block.slot_bytes();
-        self.vector_bytes -= block.vector_bytes();
         let result = edit(block);
         self.document_bytes += block.slot_bytes();
-        self.vector_bytes += block.vector_bytes();
         result
     }
 
@@ -379,12 +401,12 @@ impl Index {
             return;
         }
         for term in old.into_iter().flat_map(Expiry::terms) {
-            self.postings.remove(&term, id);
+            self.postings.remove(&term, id, false);
             self.with_expiring_fields -= usize::from(Kind::FieldExpiry.is_kind_of(&term));
             budget.spend(POSTING_WORK);
         }
         for term in new.into_iter().flat_map(Expiry::terms) {
-            self.postings.insert(&term, id);
+            self.postings.insert(&term, id, false);
             self.with_expiring_fields += usize::from(Kind::FieldExpiry.is_kind_of(&term));
             budget.spend(POSTING_WORK);
         }
@@ -393,22 +415,27 @@ impl Index {
     /// Updates the postings of the terms that only one of the two records has.
     fn repost(&mut self, id: u32, old: Option<&Record>, new: Option<&Record>, budget: &mut Budget) {
         self.repost_expiry(id, old.map(|record| record.expiry), new.map(|record| record.expiry), budget);
-        let mut old = old.into_iter().flat_map(Record::posted_terms).peekable();
-        for term in new.into_iter().flat_map(Record::posted_terms) {
-            while let Some(gone) = old.next_if(|old| *old < term) {
-                self.postings.remove(gone, id);
+        let mut old = postings_of(old).peekable();
+        for (term, is_repeated) in postings_of(new) {
+            while let Some((gone, was_repeated)) = old.next_if(|old| old.0 <= term && *old != (term, is_repeated)) {
+                self.postings.remove(gone, id, was_repeated);
                 budget.spend(POSTING_WORK);
             }
-            if old.next_if_eq(&term).is_none() {
-                self.postings.insert(term, id);
+            if old.next_if_eq(&(term, is_repeated)).is_none() {
+                self.postings.insert(term, id, is_repeated);
                 budget.spend(POSTING_WORK);
             }
         }
-        for gone in old {
-            self.postings.remove(gone, id);
+        for (gone, was_repeated) in old {
+            self.postings.remove(gone, id, was_repeated);
             budget.spend(POSTING_WORK);
         }
     }
+}
+
+/// The posted terms of a record, each with whether it is repeated.
+fn postings_of(record: Option<&Record>) -> impl Iterator<Item = (&[u8], bool)> {
+    record.into_iter().flat_map(Record::posted_terms).map(|(term, count)| (term, count > 1))
 }
 
 impl Partition {

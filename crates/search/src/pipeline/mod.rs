@@ -79,7 +79,7 @@ pub(crate) enum Origin {
     Score,
     /// Of the vector clause at this position.
     Distance(usize),
-    /// What `KNN` ranks by.
+    /// The distance of `KNN`, as the key of its stage.
     Rank,
     /// The score in the text query of `FT.HYBRID`.
     TextScore,

@@ -106,7 +106,7 @@ struct Ungrouped {
 
 impl End {
     /// The rows that an arranging stage needs.
-    fn capacity(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         match self {
             Self::Arrange { count: Some(0), .. } => 0,
             Self::Arrange { offset, count: Some(count), .. } => offset + count,
@@ -128,8 +128,16 @@ impl Sink {
 
     /// The first sort value of the last row, once the sink is full.
     pub fn threshold(&self, end: &End) -> Option<&Value> {
-        let (last, _) = self.rows.last_key_value().filter(|_| self.rows.len() >= end.capacity())?;
-        last.values.first().map(|directed| &directed.value)
+        self.last_rank(end)?.values.first().map(|directed| &directed.value)
+    }
+
+    /// The key of the last row, once the sink is full.
+    pub fn last_key(&self, end: &End) -> Option<&Bytes> {
+        self.last_rank(end).map(|rank| &rank.key)
+    }
+
+    fn last_rank(&self, end: &End) -> Option<&Rank> {
+        self.rows.last_key_value().filter(|_| self.rows.len() >= end.capacity()).map(|(rank, _)| rank)
     }
 
     /// Whether a row of the first stage with these values and this key would be kept. It allocates

@@ -15,8 +15,6 @@ use crate::record::term::{self, Kind, Term};
 use crate::text::{self, Glob, Language};
 use crate::vector::Probe;
 
-const DEFAULT_EF_RUNTIME: u64 = 10;
-
 /// The options of a command that change what its query string means.
 #[derive(Debug, Default)]
 pub(crate) struct QueryOptions {
@@ -295,7 +293,7 @@ impl<'a> Builder<'a> {
     pub fn make_nearest(&mut self, ef_runtime: Option<u64>) {
         let VectorClause { field, probe, name } = self.vectors.pop().expect("the parser has added the clause");
         let definition = &self.definition.fields[field];
-        let ef_runtime = ef_runtime.or(definition.tuning("EF_RUNTIME")).unwrap_or(DEFAULT_EF_RUNTIME);
+        let ef_runtime = ef_runtime.or(definition.tuning("EF_RUNTIME"));
         let name = name.unwrap_or_else(|| [b"__", &definition.name[..], b"_score"].concat().into());
         self.vectors.push(VectorClause { field, probe: probe.approximate(ef_runtime), name: Some(name) });
     }

@@ -29,6 +29,13 @@ pub(crate) struct Condition {
     pub terms: usize,
 }
 
+impl Condition {
+    /// Whether it has a `VECTOR_RANGE`.
+    pub fn has_radius(&self) -> bool {
+        self.vectors.len() > usize::from(self.nearest.is_some())
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Node {
     All,

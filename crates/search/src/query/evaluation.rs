@@ -4,13 +4,13 @@
 //! from the current one up to the root pushes a `Frame`. The next slice descends the same way, and
 //! each node pops its own.
 
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use smallvec::SmallVec;
 
 use super::condition::{Condition, Node, Proximity, TermCursor, TermSet};
 use super::placement::Placement;
-use super::score::Scoring;
+use super::score::{Lengths, Scoring};
 use crate::budget::Budget;
 use crate::definition::Definition;
 use crate::document::{FieldValue, LazyDocument};
@@ -18,10 +18,10 @@ use crate::record::{self, Record, term};
 use crate::text;
 
 /// What a matching tag, range or `*` adds to a score, so that a filter changes no ranking.
-const FILTER_SCORE: f64 = 0.0;
+pub(crate) const FILTER_SCORE: f64 = 0.0;
 
 /// What one adds after `~` or with a `$weight`, which ask for it to count.
-const BOOST_SCORE: f64 = 1.0;
+pub(crate) const BOOST_SCORE: f64 = 1.0;
 
 pub(crate) struct Evaluation<'a> {
     pub definition: &'a Definition,
@@ -31,8 +31,8 @@ pub(crate) struct Evaluation<'a> {
     pub key: &'a [u8],
     pub record: &'a Record,
     pub document: LazyDocument<'a>,
-    /// With `KNN` on an index, the lower bound of the rank that the scan of the vectors gave.
-    pub rank_bound: Option<f64>,
+    /// Whether the postings have shown that the document matches.
+    pub is_certain: bool,
     pub progress: &'a mut Progress,
     pub budget: Budget,
 }
@@ -71,26 +71,24 @@ impl Progress {
 impl Evaluation<'_> {
     /// The score of the document, if it matches.
     pub fn score(&mut self) -> Poll<Option<f64>> {
-        let Poll::Ready(sum) = self.node(&self.condition.root, FILTER_SCORE) else { return Poll::Pending };
+        let needs_sum = self.condition.ranks && self.scoring.is_some();
+        let sum = if self.is_certain && !needs_sum {
+            Some(0.0)
+        } else {
+            ready!(self.node(&self.condition.root, FILTER_SCORE))
+        };
         // A query that only filters ranks the documents by their own scores.
         let sum = sum.map(|sum| if self.condition.ranks { sum } else { 1.0 });
-        Poll::Ready(sum.map(|sum| self.scoring.map_or(0.0, |scoring| scoring.document(sum, self.record))))
+        Poll::Ready(sum.map(|sum| self.scoring.map_or(0.0, |scoring| scoring.document(sum, self.record.score))))
     }
 
-    /// What `KNN` ranks the document by, if it has a vector within `limit`.
-    pub fn rank(&mut self, clause: usize, limit: f64) -> Option<f64> {
+    /// The distance of the document's nearest vector, if it is within `limit`.
+    pub fn distance_within(&mut self, clause: usize, limit: f64) -> Option<f64> {
         let probe = &self.condition.vectors[clause].probe;
-        let vectors = self.vectors(clause);
-        let distances: SmallVec<[f64; 1]> = vectors.iter().map(|vector| probe.distance(vector)).collect();
-        let near = vectors.iter().zip(&distances).filter(|(_, distance)| **distance <= limit);
-        let ranks = near.map(|(vector, distance)| match self.rank_bound {
-            // The index's bound is either the sketch's, or no more than the distance.
-            Some(bound) if vectors.len() == 1 => distance.max(bound),
-            _ => probe.rank(vector, *distance),
-        });
-        let rank = ranks.reduce(f64::min)?;
-        self.progress.distances.push((clause, distances.into_iter().fold(f64::INFINITY, f64::min)));
-        Some(rank)
+        let nearest = self.vectors(clause).iter().map(|vector| probe.distance(vector)).reduce(f64::min);
+        let distance = nearest.filter(|distance| *distance <= limit)?;
+        self.progress.distances.push((clause, distance));
+        Some(distance)
     }
 
     fn vectors(&mut self, clause: usize) -> Vec<Vec<f64>> {
@@ -109,7 +107,7 @@ impl Evaluation<'_> {
             Node::All => Poll::Ready(Some(term_score)),
             Node::Terms(terms) => self.has_any(terms).map(|found| found.then_some(term_score)),
             Node::Word(word) => self.word(*word),
-            Node::Within { clause, radius } => Poll::Ready(self.is_within(*clause, *radius).then_some(0.0)),
+            Node::Within { clause, radius } => Poll::Ready(self.distance_within(*clause, *radius).map(|_| 0.0)),
             Node::Keys(keys) => Poll::Ready(keys.contains(self.key).then_some(0.0)),
             Node::Wording { fields, words } => Poll::Ready(self.has_wording(fields, words).then_some(0.0)),
             Node::And(children, proximity) => {
@@ -196,16 +194,9 @@ impl Evaluation<'_> {
             });
             search.map(|_| frame.sum)
         });
-        let score = |frequency| scoring.word(word, if definition.counts_words() { frequency } else { 1.0 }, record);
+        let lengths = Lengths::of(record);
+        let score = |frequency| scoring.word(word, if definition.counts_words() { frequency } else { 1.0 }, lengths);
         frequency.map(|frequency| frequency.map(score))
-    }
-
-    fn is_within(&mut self, clause: usize, radius: f64) -> bool {
-        let probe = &self.condition.vectors[clause].probe;
-        let nearest = self.vectors(clause).iter().map(|vector| probe.distance(vector)).reduce(f64::min);
-        let Some(distance) = nearest.filter(|distance| *distance <= radius) else { return false };
-        self.progress.distances.push((clause, distance));
-        true
     }
 
     fn has_wording(&mut self, fields: &[usize], words: &[Vec<u8>]) -> bool {

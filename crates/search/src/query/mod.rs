@@ -19,11 +19,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use builder::{Builder, QueryOptions};
-pub(crate) use condition::{Condition, Node, Span, TermCursor, TermSet, Test};
-pub(crate) use evaluation::{Evaluation, Progress};
+pub(crate) use condition::{Condition, Node, Proximity, Span, TermCursor, TermSet, Test, VectorClause};
+pub(crate) use evaluation::{BOOST_SCORE, Evaluation, FILTER_SCORE, Progress};
 pub use hybrid::HybridQuery;
 pub use score::TermStatistics;
-pub(crate) use score::{Scorer, Scoring};
+pub(crate) use score::{Lengths, Scorer, Scoring};
 
 use crate::arguments::{Arguments, keyword};
 use crate::definition::Definition;
@@ -259,7 +259,7 @@ impl<'a> Common<'a> {
         let (mut root, nearest) = parser::parse(self.text, &mut builder)?;
         let filters = filters(&mut builder)?;
         if !filters.is_empty() {
-            root = Node::And(filters.into_iter().chain([root]).collect(), condition::Proximity::default());
+            root = Node::And(filters.into_iter().chain([root]).collect(), Proximity::default());
         }
         builder::reorder(&mut root);
         Ok(builder.finish(root, nearest))

@@ -9,6 +9,9 @@ use crate::record::Record;
 const K1: f64 = 1.2;
 const B: f64 = 0.75;
 
+/// Up to this frequency, one more occurrence adds far more to a word's score than a rounding does.
+const MAX_DISTINCT_FREQUENCY: f64 = 1e4;
+
 /// How common a query's words are. The figures of all workers add up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TermStatistics {
@@ -68,6 +71,19 @@ impl Scorer {
     }
 }
 
+/// What the scorers divide a word's frequency by. See [`Record`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Lengths {
+    pub words: f64,
+    pub top_frequency: f64,
+}
+
+impl Lengths {
+    pub fn of(record: &Record) -> Self {
+        Self { words: record.words.into(), top_frequency: record.top_frequency.into() }
+    }
+}
+
 /// A scorer with the statistics of one query.
 #[derive(Debug)]
 pub(crate) struct Scoring {
@@ -92,18 +108,24 @@ impl Scoring {
     }
 
     /// The score of a word that a document has with this weighted frequency.
-    pub fn word(&self, word: usize, frequency: f64, record: &Record) -> f64 {
+    pub fn word(&self, word: usize, frequency: f64, lengths: Lengths) -> f64 {
         let rarity = self.rarities[word];
-        let length = f64::from(record.words);
+        let length = lengths.words;
         match self.scorer {
             Scorer::Bm25 | Scorer::Bm25Tanh => {
                 rarity * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length / self.average_length))
             }
             Scorer::LegacyBm25 => rarity * frequency / (frequency + K1 * (0.5 + 0.5 * self.average_length)),
-            Scorer::TfIdf => rarity * frequency / f64::from(record.top_frequency),
+            Scorer::TfIdf => rarity * frequency / lengths.top_frequency,
             Scorer::TfIdfByLength => rarity * frequency / length,
             Scorer::DisMax | Scorer::DocumentScore => frequency,
         }
+    }
+
+    /// At least the score of a word that a document has with at most this weighted frequency.
+    pub fn greatest_word(&self, word: usize, frequency: f64, lengths: Lengths) -> f64 {
+        let score = self.word(word, frequency, lengths);
+        if frequency > MAX_DISTINCT_FREQUENCY { score * (1.0 + 1e-12) } else { score }
     }
 
     /// The score of a union with two matching parts.
@@ -112,12 +134,17 @@ impl Scoring {
     }
 
     /// The score of a document whose matching parts add up to `sum`.
-    pub fn document(&self, sum: f64, record: &Record) -> f64 {
+    pub fn document(&self, sum: f64, own_score: f64) -> f64 {
         match self.scorer {
-            Scorer::DocumentScore => record.score,
+            Scorer::DocumentScore => own_score,
             Scorer::DisMax => sum,
-            Scorer::Bm25Tanh => (sum * record.score / 4.0).tanh(),
-            _ => sum * record.score,
+            Scorer::Bm25Tanh => (sum * own_score / 4.0).tanh(),
+            _ => sum * own_score,
         }
+    }
+
+    /// At least the score of a document whose matching parts add up to at most `sum`.
+    pub fn greatest_document(&self, sum: f64, own_score: f64) -> f64 {
+        if own_score < 0.0 { f64::INFINITY } else { self.document(sum, own_score) }
     }
 }

@@ -1,6 +1,7 @@
 //! Tells whether a write has changed any value that a record is made of.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::num::NonZeroU64;
 
 use crate::budget::Budget;
 use crate::definition::Definition;
@@ -13,7 +14,7 @@ const MAX_DIGESTED_BYTES: usize = 16 * MAX_DOCUMENT_BYTES;
 const FIELD_WORK: usize = 100;
 
 /// A hash of all values that a definition reads from a document. `None` if they are too large.
-pub(crate) fn digest(definition: &Definition, document: &dyn Document, budget: &mut Budget) -> Option<u64> {
+pub(crate) fn digest(definition: &Definition, document: &dyn Document, budget: &mut Budget) -> Option<NonZeroU64> {
     let fields = definition.fields.iter().map(|field| &field.identifier);
     let filtered = definition.filter.iter().flat_map(|filter| &filter.properties);
     let mut hasher = DefaultHasher::new();
@@ -26,7 +27,7 @@ pub(crate) fn digest(definition: &Definition, document: &dyn Document, budget: &
         }
     }
     budget.spend(bytes);
-    Some(hasher.finish())
+    NonZeroU64::new(hasher.finish())
 }
 
 fn add_values(values: &[FieldValue<'_>], hasher: &mut DefaultHasher, bytes: &mut usize) {

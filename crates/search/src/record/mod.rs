@@ -1,6 +1,6 @@
 //! A document as a query sees it: its terms, in order.
 //!
-//! Whether a document matches is always decided on its record, with or without an index.
+//! A record decides whether a document matches, and with which score, with or without an index.
 
 mod analysis;
 mod digest;
@@ -110,8 +110,15 @@ impl Record {
     }
 
     /// The terms under which the inverted index lists the document, apart from those of its expiry.
-    pub fn posted_terms(&self) -> impl Iterator<Item = &[u8]> {
-        self.entries_from(&[]).map(|(term, _)| term).filter(|term| !Kind::SortValue.is_kind_of(term))
+    /// Each has the number of its positions, which is zero unless it is a form of a word.
+    pub fn posted_terms(&self) -> impl Iterator<Item = (&[u8], usize)> {
+        let posted = self.entries_from(&[]).filter(|(term, _)| !Kind::SortValue.is_kind_of(term));
+        posted.map(|(term, payload)| (term, frequency(payload)))
+    }
+
+    /// The most positions that one term has. Unlike `top_frequency`, it covers stems and sounds.
+    pub fn top_count(&self) -> usize {
+        self.posted_terms().map(|(_, count)| count).max().unwrap_or(0)
     }
 
     /// The value of a `SORTABLE` field.

@@ -18,7 +18,7 @@ use crate::value::Value;
 #[derive(Debug)]
 pub(super) struct Collector {
     query: Arc<Query>,
-    scoring: Option<Scoring>,
+    pub scoring: Option<Arc<Scoring>>,
     /// The inputs up to this usage are loaded. Rows that lack others are partial.
     latest_usage: Usage,
     pub sink: Sink,
@@ -35,8 +35,8 @@ pub(super) struct Candidate<'a> {
     pub key: &'a Bytes,
     pub record: &'a Record,
     pub version: DocumentVersion,
-    /// See [`Evaluation::rank_bound`].
-    pub rank_bound: Option<f64>,
+    /// See [`Evaluation::is_certain`].
+    pub is_certain: bool,
 }
 
 /// A candidate whose check has outlasted a slice, as it was when the check began.
@@ -45,7 +45,6 @@ struct Suspended {
     key: Bytes,
     record: Record,
     version: DocumentVersion,
-    rank_bound: Option<f64>,
     document: Option<Snapshot>,
     progress: Progress,
 }
@@ -53,12 +52,13 @@ struct Suspended {
 impl Collector {
     pub fn new(query: Arc<Query>, statistics: &TermStatistics, loads_late: bool) -> Self {
         let plan = &query.plan;
-        let scoring = plan.uses_scores().then(|| Scoring::new(query.scorer, query.condition.words.len(), statistics));
+        let scoring =
+            plan.uses_scores().then(|| Arc::new(Scoring::new(query.scorer, query.condition.words.len(), statistics)));
         let latest_usage = if loads_late && plan.has_shown_inputs() { Usage::LaterStage } else { Usage::Shown };
         Self { query, scoring, latest_usage, sink: Sink::default(), count: 0, suspended: None, row: Row::default() }
     }
 
-    /// With `KNN`, the greatest rank that can still enter the result.
+    /// With `KNN`, the greatest distance that can still enter the result.
     pub fn rank_limit(&self) -> f64 {
         match (self.query.condition.nearest, self.sink.threshold(&self.query.plan.stages[0].end)) {
             (Some(nearest), _) if nearest.count == 0 => f64::NEG_INFINITY,
@@ -103,8 +103,8 @@ impl Collector {
             Some(document) => Some(Snapshot::new(&self.query, self.latest_usage, document, budget)?),
             None => None,
         };
-        let Candidate { key, record, version, rank_bound } = candidate;
-        let suspended = Suspended { key: key.clone(), record: record.clone(), version, rank_bound, document, progress };
+        let Candidate { key, record, version, .. } = candidate;
+        let suspended = Suspended { key: key.clone(), record: record.clone(), version, document, progress };
         self.suspended = Some(Box::new(suspended));
         Ok(())
     }
@@ -114,8 +114,8 @@ impl Collector {
         let Some(mut suspended) = self.suspended.take() else {
             return self.sink.settle(&self.query.plan.stages[0].end, budget);
         };
-        let Suspended { key, record, version, rank_bound, document, progress } = &mut *suspended;
-        let candidate = Candidate { key, record, version: *version, rank_bound: *rank_bound };
+        let Suspended { key, record, version, document, progress } = &mut *suspended;
+        let candidate = Candidate { key, record, version: *version, is_certain: false };
         let document = document.as_ref().map(|snapshot| snapshot as &dyn Document);
         if self.check(candidate, &|| document, progress, budget)?.is_pending() {
             check_result_size(progress.memory())?;
@@ -136,12 +136,12 @@ impl Collector {
         let mut evaluation = Evaluation {
             definition: &query.definition,
             condition: &query.condition,
-            scoring: self.scoring.as_ref(),
+            scoring: self.scoring.as_deref(),
             key: candidate.key,
             record: candidate.record,
             // The closure shortens the lifetime of the document to that of the other references.
             document: &|| document(),
-            rank_bound: candidate.rank_bound,
+            is_certain: candidate.is_certain,
             progress,
             budget: budget.for_document(),
         };
@@ -190,7 +190,7 @@ impl Collector {
 
 /// Sets the columns that need no stored document. Returns false if `KNN` excludes the row.
 fn fill_row(query: &Query, evaluation: &mut Evaluation<'_>, score: f64, rank_limit: f64, row: &mut Row) -> bool {
-    let rank = match query.condition.nearest.map(|nearest| evaluation.rank(nearest.clause, rank_limit)) {
+    let rank = match query.condition.nearest.map(|nearest| evaluation.distance_within(nearest.clause, rank_limit)) {
         Some(None) => return false,
         rank => rank.flatten(),
     };

@@ -5,13 +5,16 @@ mod completion;
 mod fusion;
 mod inputs;
 mod merge;
+mod nearest;
+mod pruning;
 mod rows;
 mod snapshot;
 mod statistics;
+mod visitor;
 mod worker;
 
 pub use completion::Completion;
 pub use merge::Merge;
 pub use rows::Rows;
 pub use statistics::StatisticsRun;
-pub use worker::{Loading, Partial, Partials, QueryRun};
+pub use worker::{Effort, Loading, Partial, Partials, QueryRun};

@@ -1,19 +1,19 @@
 //! The main phase of a query, on one worker.
 
-use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::task::Poll;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::collector::{Candidate, Collector};
 use super::inputs;
+use super::nearest::NearestSearch;
+use super::pruning::Pruning;
+use super::visitor::{Surroundings, Visitor};
 use crate::budget::Budget;
 use crate::document::{Document, Source};
 use crate::error::{Error, Result};
-use crate::index::{Index, Partitions, Slot, Walk};
+use crate::index::{Coverage, Index, Partitions, Walk};
 use crate::pipeline::{DocumentVersion, End, Item, Sink, Usage};
 use crate::query::{Query, TermStatistics};
 use crate::record::analyze;
@@ -56,17 +56,21 @@ pub struct QueryRun {
     has_walked: bool,
     /// Those of [`Loading::Keys`] that are still to be looked up.
     wanted: Vec<(u32, Bytes)>,
-    /// By partition: the ids of the documents to visit after the walk. None is empty.
-    postponed: BTreeMap<u32, Vec<u32>>,
-    collector: Collector,
+    /// Once the walk has its candidates, one of these two drives it.
+    pruning: Option<Pruning>,
+    nearest: Option<Box<NearestSearch>>,
+    visitor: Visitor,
 }
 
-/// What one step reads.
-#[derive(Clone, Copy)]
-struct Surroundings<'a> {
-    index: &'a Index,
-    source: &'a dyn Source,
-    now: u64,
+/// How much of an index a [`QueryRun`] has looked at.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Effort {
+    /// The rows of the vector cells that it has scanned.
+    pub scanned_rows: u64,
+    /// The documents whose records it has checked.
+    pub checked_records: u64,
+    /// Those of them that it has also read from the [`Source`].
+    pub read_documents: u64,
 }
 
 /// A part of one worker's result: a count, and its first rows or its groups.
@@ -106,26 +110,34 @@ impl QueryRun {
         loading: Loading,
     ) -> Self {
         Self {
-            collector: Collector::new(query.clone(), statistics, loading == Loading::Late),
+            visitor: Visitor::new(Collector::new(query.clone(), statistics, loading == Loading::Late)),
             query,
             partitions,
             walk: None,
             has_walked: matches!(loading, Loading::Keys(_)),
             wanted: if let Loading::Keys(keys) = loading { keys } else { Vec::new() },
-            postponed: BTreeMap::new(),
+            pruning: None,
+            nearest: None,
         }
     }
 
     /// Bytes of memory.
     pub fn memory(&self) -> usize {
-        let postponed: usize = self.postponed.values().map(|ids| size_of_val(&ids[..])).sum();
-        self.query.memory() + self.collector.memory() + 2 * size_of_val(&self.wanted[..]) + postponed
+        let pruning = self.pruning.as_ref().map_or(0, Pruning::memory);
+        let nearest = self.nearest.as_deref().map_or(0, NearestSearch::memory);
+        let walk = self.walk.as_ref().map_or(0, Walk::memory);
+        self.query.memory() + self.visitor.memory() + 2 * size_of_val(&self.wanted[..]) + walk + pruning + nearest
+    }
+
+    /// What the steps so far have looked at.
+    pub fn effort(&self) -> Effort {
+        self.visitor.effort
     }
 
     /// The partitions that the run has yet to read, once nothing else is left. It does nothing
     /// while none of them is [readable](Source::is_readable).
     pub fn awaited(&self) -> impl Iterator<Item = u32> {
-        self.postponed.keys().copied().filter(|_| self.has_walked)
+        self.visitor.awaited().filter(|_| self.has_walked)
     }
 
     /// Looks at some documents of the index. Returns true once it has seen all.
@@ -136,59 +148,40 @@ impl QueryRun {
         if !Arc::ptr_eq(index.definition(), &self.query.definition) && *index.definition() != self.query.definition {
             return Err(Error::IndexChanged);
         }
-        if self.collector.is_busy() {
-            self.collector.resume(budget)?;
+        if self.visitor.collector.is_busy() {
+            self.visitor.collector.resume(budget)?;
             if budget.is_spent() {
                 return Ok(false);
             }
         }
-        let surroundings = Surroundings { index, source, now };
+        let partitions = self.partitions.clone();
+        let surroundings = Surroundings { coverage: &Coverage::new(index, &partitions, now), source };
         let mut walk = self.walk.take().unwrap_or_else(|| Walk::new(index));
         self.has_walked = self.has_walked || self.continue_walk(&mut walk, surroundings, budget)?;
         let is_done = self.has_walked && self.visit_postponed(&walk, surroundings, budget)?;
         self.walk = Some(walk);
         if is_done {
-            self.preload(surroundings, budget)?;
+            self.preload(index, source, budget)?;
         }
         Ok(is_done)
     }
 
     /// Returns true at the end of the walk.
     fn continue_walk(&mut self, walk: &mut Walk, surroundings: Surroundings<'_>, budget: &mut Budget) -> Result<bool> {
-        let query = self.query.clone();
+        let query = &*self.query;
         let condition = &query.condition;
-        let reads_documents = self.collector.reads_documents();
-        loop {
-            let Poll::Ready(next) = walk.next_block(surroundings.index, condition, budget) else { return Ok(false) };
-            let Some((block, offsets)) = next else { return Ok(true) };
-            // Each with a lower bound of its rank. Without `KNN`, none is too far away.
-            let visits = match condition.nearest.map(|nearest| &condition.vectors[nearest.clause]) {
-                Some(clause) => block.column(clause.field).map_or_else(Vec::new, |column| {
-                    column.scan(&clause.probe, offsets, self.collector.rank_limit(), budget)
-                }),
-                None => offsets.iter().map(|offset| (offset, f64::NEG_INFINITY)).collect(),
-            };
-            let mut last = u8::MAX;
-            for (offset, bound) in visits {
-                budget.spend(20);
-                let id = walk.id(offset);
-                let Some((partition, slot)) = self.find(walk, id, surroundings) else { continue };
-                if bound > self.collector.rank_limit() {
-                    continue;
-                }
-                if reads_documents && !surroundings.source.is_readable(partition) {
-                    self.postponed.entry(partition).or_default().push(id);
-                    continue;
-                }
-                self.visit(partition, (id, slot), Some(bound), surroundings.source, budget)?;
-                if budget.is_spent() {
-                    last = offset;
-                    break;
-                }
+        if walk.gather(surroundings.coverage.index, condition, budget).is_pending() {
+            return Ok(false);
+        }
+        let visitor = &mut self.visitor;
+        match condition.nearest.map(|nearest| &condition.vectors[nearest.clause]) {
+            Some(clause) => {
+                let new = || Box::new(NearestSearch::new(clause, walk, surroundings.coverage, budget));
+                self.nearest.get_or_insert_with(new).step(clause, walk, visitor, surroundings, budget)
             }
-            walk.pass(last);
-            if budget.is_spent() {
-                return Ok(false);
+            None => {
+                let pruning = self.pruning.get_or_insert_with(|| Pruning::new(query, walk));
+                pruning.step(query, walk, visitor, surroundings, budget)
             }
         }
     }
@@ -196,70 +189,29 @@ impl QueryRun {
     /// Returns true once no wanted or postponed document is left.
     fn visit_postponed(&mut self, walk: &Walk, surroundings: Surroundings<'_>, budget: &mut Budget) -> Result<bool> {
         while let Some((partition, key)) = self.wanted.pop() {
-            if let Some(id) = surroundings.index.id_of(partition, &key) {
-                self.postponed.entry(partition).or_default().push(id);
+            if let Some(id) = surroundings.coverage.index.id_of(partition, &key) {
+                self.visitor.postpone(partition, id);
             }
             budget.spend(500);
             if budget.is_spent() {
                 return Ok(false);
             }
         }
-        let readable: Vec<u32> = self.awaited().filter(|it| surroundings.source.is_readable(*it)).collect();
-        for awaited in readable {
-            while let Some(id) = self.next_postponed(awaited) {
-                budget.spend(100);
-                if let Some((partition, slot)) = self.find(walk, id, surroundings) {
-                    self.visit(partition, (id, slot), None, surroundings.source, budget)?;
-                }
-                if budget.is_spent() {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(self.postponed.is_empty())
-    }
-
-    fn next_postponed(&mut self, partition: u32) -> Option<u32> {
-        let ids = self.postponed.get_mut(&partition)?;
-        let id = ids.pop();
-        if ids.is_empty() {
-            self.postponed.remove(&partition);
-        }
-        id
-    }
-
-    /// The document with an id and its partition, if it is live and the run covers it.
-    fn find<'a>(&self, walk: &Walk, id: u32, surroundings: Surroundings<'a>) -> Option<(u32, &'a Slot)> {
-        let slot = walk.slot(surroundings.index, id).filter(|slot| slot.record.expiry.key > surroundings.now)?;
-        Some((surroundings.index.partition_among(slot, &self.partitions)?, slot))
-    }
-
-    fn visit(
-        &mut self,
-        partition: u32,
-        (id, slot): (u32, &Slot),
-        rank_bound: Option<f64>,
-        source: &dyn Source,
-        budget: &mut Budget,
-    ) -> Result<()> {
-        if !source.includes(partition, &slot.key) {
-            return Ok(());
-        }
-        let version = DocumentVersion { id, changed: slot.changed };
-        let document = OnceCell::new();
-        let lazy = || document.get_or_init(|| source.document(partition, &slot.key)).as_deref();
-        self.collector.offer(Candidate { key: &slot.key, record: &slot.record, version, rank_bound }, &lazy, budget)
+        self.visitor.visit_postponed(walk, surroundings, budget)
     }
 
     /// Completes the first rows, if their documents have not been written since they matched.
-    fn preload(&mut self, Surroundings { index, source, .. }: Surroundings<'_>, budget: &mut Budget) -> Result<()> {
+    fn preload(&mut self, index: &Index, source: &dyn Source, budget: &mut Budget) -> Result<()> {
         let skips_many = |end: &End| matches!(end, End::Arrange { offset, .. } if *offset > MAX_PRELOADED_OFFSET);
-        if !self.collector.makes_partial_rows() || self.query.plan.stages.iter().any(|stage| skips_many(&stage.end)) {
+        if !self.visitor.collector.makes_partial_rows()
+            || self.query.plan.stages.iter().any(|stage| skips_many(&stage.end))
+        {
             return Ok(());
         }
-        self.collector.sink.complete_first(PRELOADED_BYTES, |row| {
+        self.visitor.collector.sink.complete_first(PRELOADED_BYTES, |row| {
             if let Some(slot) = index.slot(row.version.id).filter(|slot| slot.changed == row.version.changed)
-                && let Some(partition) = index.partition_among(slot, &self.partitions)
+                && let Some(partition) =
+                    index.partition_among(index.block(row.version.id), row.version.id as u8, &self.partitions)
                 && source.is_readable(partition)
                 && let Some(document) = source.document(partition, &slot.key)
             {
@@ -281,10 +233,10 @@ impl QueryRun {
         }
         let key = &Bytes::copy_from_slice(key);
         let candidate =
-            Candidate { key, record: &analysis.record, version: DocumentVersion::default(), rank_bound: None };
-        self.collector.offer(candidate, &|| Some(document), budget)?;
-        while self.collector.is_busy() {
-            self.collector.resume(budget)?;
+            Candidate { key, record: &analysis.record, version: DocumentVersion::default(), is_certain: false };
+        self.visitor.collector.offer(candidate, &|| Some(document), budget)?;
+        while self.visitor.collector.is_busy() {
+            self.visitor.collector.resume(budget)?;
         }
         Ok(())
     }
@@ -292,7 +244,7 @@ impl QueryRun {
     /// The result of the stepped and the scanned partitions. To free a large run that has failed,
     /// [`reclaim`](Partials::reclaim) its result.
     pub fn finish(self) -> Partials {
-        Partials { count: Some(self.collector.count), sink: self.collector.sink }
+        Partials { count: Some(self.visitor.collector.count), sink: self.visitor.collector.sink }
     }
 }
 

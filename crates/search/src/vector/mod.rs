@@ -8,16 +8,16 @@
 //! the bytes of the difference from it for the vectors close by. The centre depends on the order of
 //! the writes, but only decides how many vectors are read, not the result.
 //!
-//! An `HNSW` field also keeps a *sketch* of one bit for each dimension. It gives a much cheaper
-//! bound, which holds with high probability. `KNN` ranks such a vector by the greater of that bound
-//! and its distance. A vector is missed only where the bound fails, and the rank depends only on
-//! the vector and the query, not on the order of the scan or on which worker has the vector.
+//! An `HNSW` field also has [`Cells`], with one bit for each dimension. They choose the vectors whose
+//! bytes are worth a look, and may miss some. Which ones depends on the order of the writes.
 
+mod cells;
 mod column;
 mod probe;
-mod sketch;
 
-pub(crate) use column::{Column, Offsets};
+pub use cells::CellSizes;
+pub(crate) use cells::{CellScan, Cells, Columns, Hit};
+pub(crate) use column::{Column, near_rows};
 pub(crate) use probe::Probe;
 
 use half::{bf16, f16};
@@ -28,8 +28,8 @@ use crate::error::{Error, Result};
 /// Elements beyond this size are refused, and those below its inverse count as zero. Then no
 /// product of two squared lengths overflows or underflows. Only `FLOAT64` has such elements.
 const MAX_ELEMENT: f64 = 1e70;
-/// With fewer dimensions, a sketch excludes too little to pay for itself.
-const MIN_SKETCHED_DIMENSIONS: usize = 128;
+/// With fewer dimensions, the signs exclude too little to pay for themselves.
+const MIN_CELL_DIMENSIONS: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Algorithm {
@@ -148,8 +148,8 @@ impl VectorType {
         if self.element == Element::Float64 { distance } else { f64::from(distance as f32) }
     }
 
-    fn is_sketched(&self) -> bool {
-        self.algorithm != Algorithm::Flat && self.dimensions >= MIN_SKETCHED_DIMENSIONS
+    pub fn has_cells(&self) -> bool {
+        self.algorithm != Algorithm::Flat && self.dimensions >= MIN_CELL_DIMENSIONS
     }
 }
 

@@ -3,8 +3,10 @@
 use fearless_simd::prelude::*;
 use fearless_simd::{i8x32, i16x16, i32x8};
 
-use super::sketch::{differing_bits, likely_cosines, sketch};
 use super::{Metric, VectorType, dot};
+
+/// A lesser `EF_RUNTIME` counts as this one.
+const DEFAULT_EF_RUNTIME: u64 = 10;
 
 /// Codes are padded with zeros to a multiple of this, the width of the kernel.
 pub(super) const LANES: usize = 32;
@@ -21,11 +23,11 @@ const CLOSENESS: f64 = 0.25;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rounding {
     /// The value of the code 1.
-    step: f64,
+    pub step: f64,
     /// The length of the difference between the vector and its codes.
-    error: f64,
+    pub error: f64,
     /// The length of the vector.
-    pub length: f64,
+    length: f64,
     /// The length of what was rounded: the vector, or its shorter difference from a centre.
     coded_length: f64,
 }
@@ -113,24 +115,30 @@ pub(crate) struct Probe {
     vector_type: VectorType,
     vector: Vec<f64>,
     own: QueryCodes,
-    /// Empty if the search is exact.
-    pub(super) sketch: Vec<u64>,
-    likely_cosines: Vec<f64>,
+    /// For `KNN`, how much harder than by default it searches the cells.
+    effort: Option<f64>,
 }
 
 impl Probe {
     pub fn exact(vector_type: VectorType, vector: Vec<f64>) -> Self {
         let own = QueryCodes::new(&vector, vector_type.metric);
-        Self { vector_type, vector, own, sketch: Vec::new(), likely_cosines: Vec::new() }
+        Self { vector_type, vector, own, effort: None }
     }
 
-    /// Uses the sketches, if the field has them.
-    pub fn approximate(mut self, ef_runtime: u64) -> Self {
-        if self.vector_type.is_sketched() && self.own.rounding.length > 0.0 {
-            self.sketch = sketch(&self.vector);
-            self.likely_cosines = likely_cosines(self.vector.len(), ef_runtime);
-        }
+    /// Lets a search use the cells, if the field has them. A zero vector has no direction to go by.
+    pub fn approximate(mut self, ef_runtime: Option<u64>) -> Self {
+        let ef_runtime = ef_runtime.unwrap_or(0).max(DEFAULT_EF_RUNTIME);
+        let has_direction = self.own.rounding.length > 0.0 || self.vector_type.metric == Metric::L2;
+        self.effort = has_direction.then(|| (ef_runtime as f64 / DEFAULT_EF_RUNTIME as f64).sqrt());
         self
+    }
+
+    pub(super) fn effort(&self) -> Option<f64> {
+        self.effort
+    }
+
+    pub(super) fn vector(&self) -> &[f64] {
+        &self.vector
     }
 
     pub fn vector_type(&self) -> &VectorType {
@@ -139,25 +147,6 @@ impl Probe {
 
     pub fn distance(&self, vector: &[f64]) -> f64 {
         self.vector_type.distance(&self.vector, vector)
-    }
-
-    /// What `KNN` ranks a vector at `distance` by. It is never less than the distance.
-    pub fn rank(&self, vector: &[f64], distance: f64) -> f64 {
-        if self.sketch.is_empty() {
-            return distance;
-        }
-        distance.max(self.likely_bound(&sketch(vector), || dot(vector, vector).sqrt()))
-    }
-
-    /// A distance that the sketched vector of this length is unlikely to be below.
-    #[inline(always)]
-    pub(super) fn likely_bound(&self, sketch: &[u64], length: impl Fn() -> f64) -> f64 {
-        let cosine = self.likely_cosines[differing_bits(&self.sketch, sketch)];
-        if self.vector_type.metric == Metric::Cosine {
-            return 1.0 - cosine;
-        }
-        let length = length();
-        self.bound(cosine * length * self.own.rounding.length, length)
     }
 
     /// A distance that the vector with these codes is certainly not below.

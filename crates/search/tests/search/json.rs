@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use keyval_search::{
-    Budget, Document, FieldValue, Index, Protocol, Query, QueryKind, QueryRun, Source, TermStatistics,
+    Budget, CellSizes, Document, FieldValue, Index, Protocol, Query, QueryKind, QueryRun, Source, TermStatistics,
 };
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 
 use crate::mesh::{arguments, blob, definition, merge, show};
@@ -73,9 +75,13 @@ fn answer(schema: &str, documents: &Documents, kind: QueryKind, arguments: &[Byt
     for (key, document) in (b'0'..).zip(&documents.0) {
         index.upsert(0, &[key], &Json(document.clone()), &mut Budget::slice());
     }
+    answer_from(&index, documents, kind, arguments)
+}
+
+fn answer_from(index: &Index, documents: &Documents, kind: QueryKind, arguments: &[Bytes]) -> String {
     let query = Query::parse(index.definition(), kind, arguments).unwrap();
     let mut run = QueryRun::new(query.clone(), [0].into_iter().collect(), &TermStatistics::default());
-    while !run.step(&index, documents, 0, &mut Budget::slice()).unwrap() {}
+    while !run.step(index, documents, 0, &mut Budget::slice()).unwrap() {}
     show(&merge(&query, [run], 1000).unwrap().into_reply(Protocol::Resp2))
 }
 
@@ -156,4 +162,25 @@ fn an_array_of_tags_groups_as_a_whole() {
     let schema = "i ON JSON SCHEMA $.tags AS tags TAG";
     let groups = answer(schema, &documents, QueryKind::Aggregate, &arguments("* GROUPBY 1 @tags REDUCE COUNT 0 AS n"));
     assert_eq!(groups, r#"[3 [tags ["gift","rush"] n 1] [tags ["gift"] n 1] [tags x n 1]]"#);
+}
+
+#[test]
+fn each_vector_of_a_document_is_found_after_its_cells_have_changed() {
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let schema = "i ON JSON SCHEMA $.v[*] AS v VECTOR HNSW 6 TYPE FLOAT32 DIM 128 DISTANCE_METRIC L2";
+    let mut index = Index::with_cell_sizes(definition(schema).unwrap(), CellSizes::TINY);
+    let mut all: Vec<Vec<Vec<f32>>> = vec![Vec::new(); 10];
+    for key in (0..10).cycle().take(45) {
+        let count = random.gen_range(0..9);
+        all[key] = (0..count).map(|_| (0..128).map(|_| random.gen_range(-1.0..1.0)).collect()).collect();
+        index.upsert(0, &[b'0' + key as u8], &Json(json!({"v": all[key]})), &mut Budget::slice());
+    }
+    let documents = Documents(all.iter().map(|vectors| json!({"v": vectors})).collect());
+    for (key, vectors) in all.iter().enumerate() {
+        for vector in vectors {
+            let mut arguments = arguments("`*=>[KNN 3 @v $v]` LIMIT 0 1 NOCONTENT PARAMS 2 v");
+            arguments.push(blob(vector));
+            assert_eq!(answer_from(&index, &documents, QueryKind::Search, &arguments), format!("[3 {key}]"));
+        }
+    }
 }

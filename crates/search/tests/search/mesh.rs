@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_search::{
-    Budget, Completion, Definition, Error, Index, Loading, Merge, Partial, Partitions, PlainHash, Protocol, Query,
-    QueryKind, QueryRun, Reply, Rows, StatisticsRun, TermStatistics,
+    Budget, Completion, Definition, Effort, Error, Index, Loading, Merge, Partial, Partitions, PlainHash, Protocol,
+    Query, QueryKind, QueryRun, Reply, Rows, StatisticsRun, TermStatistics,
 };
 
 /// Splits at spaces, except between backticks.
@@ -167,6 +167,13 @@ impl Mesh {
             partials.extend(run.finish().map(|partial| transmitted(&partial)));
         }
         Ok(partials)
+    }
+
+    /// What the first worker looks at for a query on these partitions.
+    pub fn effort(&self, query: &Arc<Query>, partitions: std::ops::Range<u32>) -> Effort {
+        let mut run = QueryRun::new(query.clone(), partitions.collect(), &self.statistics(query));
+        while !run.step(&self.workers[0], &self.documents, self.now, &mut Budget::slice()).unwrap() {}
+        run.effort()
     }
 
     pub fn finish(&self, mut merge: Merge) -> Result<Rows, Error> {

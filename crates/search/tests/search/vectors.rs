@@ -1,10 +1,7 @@
 //! `KNN` and `VECTOR_RANGE`, against distances that the tests compute themselves.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use keyval_search::{Budget, Document, PlainHash, Protocol, Query, QueryKind, QueryRun, Reply, Source, TermStatistics};
+use keyval_search::{Protocol, Query, QueryKind, Reply};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -42,11 +39,11 @@ fn put(mesh: &mut Mesh, number: usize, vector: Bytes) {
     mesh.put(&format!("{number:04}"), document);
 }
 
-fn with_vector(text: &str, vector: Bytes) -> Vec<Bytes> {
+pub fn with_vector(text: &str, vector: Bytes) -> Vec<Bytes> {
     arguments(&format!("{text} DIALECT 2 PARAMS 2 v")).into_iter().chain([vector]).collect()
 }
 
-fn found(mesh: &Mesh, text: &str, vector: Bytes) -> Vec<usize> {
+pub fn found(mesh: &Mesh, text: &str, vector: Bytes) -> Vec<usize> {
     let rows = mesh.run(QueryKind::Search, &with_vector(&format!("{text} NOCONTENT LIMIT 0 999"), vector)).unwrap();
     let Reply::Array(items) = rows.into_reply(Protocol::Resp2) else { panic!("not an array") };
     items[1..].iter().map(|key| show(key).parse().unwrap()).collect()
@@ -92,26 +89,13 @@ fn flat_fields_are_exact_for_every_type_and_metric() {
     }
 }
 
-/// Counts the documents that a query reads.
-struct Counting<'a>(&'a BTreeMap<Bytes, PlainHash>, Cell<usize>);
-
-impl Source for Counting<'_> {
-    fn document(&self, partition: u32, key: &[u8]) -> Option<Box<dyn Document + '_>> {
-        self.1.set(self.1.get() + 1);
-        self.0.document(partition, key)
-    }
-}
-
-fn documents_read(mesh: &Mesh, text: &str, vector: Bytes) -> usize {
+fn documents_read(mesh: &Mesh, text: &str, vector: Bytes) -> u64 {
     let query = Query::parse(&mesh.definition, QueryKind::Search, &with_vector(text, vector)).unwrap();
-    let mut run = QueryRun::new(query, (0..mesh.partitions).collect(), &TermStatistics::default());
-    let source = Counting(&mesh.documents, Cell::new(0));
-    while !run.step(&mesh.workers[0], &source, 0, &mut Budget::slice()).unwrap() {}
-    source.1.get()
+    mesh.effort(&query, 0..mesh.partitions).read_documents
 }
 
 #[test]
-fn hnsw_fields_have_a_high_recall_that_does_not_depend_on_the_layout() {
+fn a_small_hnsw_field_is_exact_whatever_the_layout() {
     let mut random = ChaCha8Rng::seed_from_u64(2);
     let mut mesh = Mesh::new("i SCHEMA v VECTOR HNSW 6 TYPE FLOAT32 DIM 200 DISTANCE_METRIC L2", 1, 4);
     let centers: Vec<Vec<f32>> = (0..10).map(|_| (0..200).map(|_| random.gen_range(0.0..1.0)).collect()).collect();
@@ -131,7 +115,7 @@ fn hnsw_fields_have_a_high_recall_that_does_not_depend_on_the_layout() {
         assert_eq!(found(&mesh, "`*=>[KNN 10 @v $v]`", encode("FLOAT32", &query)), nearest);
         mesh.indexed_partitions = 4;
     }
-    assert!(hits >= 95, "{hits} of 100");
+    assert_eq!(hits, 100);
 
     let read = documents_read(&mesh, "`*=>[KNN 3 @v $v]` NOCONTENT", encode("FLOAT32", &vector(0)));
     assert!(read < 70, "{read} of 700 vectors were read");
@@ -167,6 +151,12 @@ fn the_neighbours_are_chosen_before_they_are_sorted_or_grouped() {
     );
     assert_eq!(ask(QueryKind::Aggregate, "`*=>[KNN 3 @v $v]` GROUPBY 0 REDUCE SUM 1 @n AS s"), "[1 [s 6]]");
     assert_eq!(ask(QueryKind::Aggregate, "`*=>[KNN 2 @v $v AS d]`"), "[2 [d 0.0625] [d 0.5625]]");
+    let with_options = |options: &str| {
+        let text = arguments(&format!("`@n:[3 9] => [ knn 1 @v $v]` NOCONTENT {options} PARAMS 2 v"));
+        mesh.answer(QueryKind::Search, &[text, vec![blob(&[2.25])]].concat())
+    };
+    assert_eq!(with_options(""), "[1 0003]");
+    assert!(with_options("DIALECT 1").starts_with("Syntax error"));
     assert_eq!(ask(QueryKind::Search, "`*=>[KNN 0 @v $v]`"), "[0]");
     assert_eq!(
         mesh.answer(QueryKind::Search, &with_vector("`*=>[KNN 1 @v $v]`", blob(&[1.0, 2.0]))),

@@ -358,4 +358,8 @@ impl Source for FilteredKeys<'_> {
             KeyFilter::Staying(visited) => !is_departing() && !visited.contains(key),
         }
     }
+
+    fn is_selective(&self) -> bool {
+        !matches!(self.filter, KeyFilter::All)
+    }
 }
