@@ -17,7 +17,8 @@ const QUERIES: usize = 20;
 fn vectors(seed: u64, count: usize) -> Vec<String> {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let centres: Vec<[u8; DIMENSIONS]> = (0..60).map(|_| std::array::from_fn(|_| random.gen_range(0..12))).collect();
-    let vector = |number: usize| centres[number % 60].map(|middle| char::from(b'a' + middle + random.gen_range(0..14)));
+    let vector =
+        |number: usize| centres[number % 60].map(|middle| char::from(b'a' + middle + random.gen_range(0..14_u8)));
     (0..count).map(vector).map(String::from_iter).collect()
 }
 
@@ -42,7 +43,7 @@ fn assert_high_recall(client: &mut Client, vectors: &[String]) {
 #[test]
 #[ignore = "slow: make test-long"]
 fn recall_is_high_on_a_spread_mesh_after_all_vectors_were_replaced_and_after_a_failover() {
-    let mut mesh = spread_mesh();
+    let mesh = spread_mesh();
     let mut client = connect(&mesh, 0);
     expect(&mut client, &[("FT.CREATE points SCHEMA v VECTOR HNSW 6 TYPE UINT8 DIM 128 DISTANCE_METRIC L2", "OK")]);
     let generations = [1, 2].map(|seed| vectors(seed, 20_000));

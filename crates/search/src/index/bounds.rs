@@ -8,6 +8,7 @@
 //! same order, and each of them is monotone. So it is never below the score, even by a rounding,
 //! and it equals the score of most documents. That lets their keys decide a tie.
 
+use std::cell::OnceCell;
 use std::task::{Poll, ready};
 
 use super::candidates::{Gathering, POSTING_LOOKUP, TERMS_PER_CHECK};
@@ -22,6 +23,9 @@ use crate::record::term::{self, Term};
 /// terms, and each block is bounded in one piece.
 const MAX_TERMS: usize = 512;
 const MAX_OPERATORS: usize = 1024;
+
+/// A word that occurs once has the frequency 2 if its stem differs, and more in a field with a weight.
+const COMMON_FREQUENCIES: usize = 8;
 
 /// Stands for a count that the summary is too small for. No document has so many words.
 const UNKNOWN_COUNT: f64 = 1e9;
@@ -155,6 +159,11 @@ pub(crate) struct Bounder<'a> {
     /// outside `touched`.
     frequencies: Vec<f64>,
     touched: Offsets,
+    /// For each of `touched`, its leaf if it has only one.
+    only_leaves: [Option<u16>; BLOCK_IDS as usize],
+    /// For each leaf and each of the [`COMMON_FREQUENCIES`], the bound of the shortest document that
+    /// has no other leaf. It excludes most documents without a look at their lengths.
+    ceilings: Vec<OnceCell<f64>>,
     /// The sum of a document that has none of the terms.
     untouched_sum: f64,
 }
@@ -178,8 +187,17 @@ impl<'a> Bounder<'a> {
         }
         let frequencies = vec![0.0; BLOCK_IDS as usize * bound.leaves.len()];
         budget.spend(POSTING_LOOKUP * bound.terms + frequencies.len() / 4);
-        let mut bounder =
-            Self { index, bound, scoring, cursors, frequencies, touched: Offsets::default(), untouched_sum: 0.0 };
+        let mut bounder = Self {
+            index,
+            bound,
+            scoring,
+            cursors,
+            frequencies,
+            touched: Offsets::default(),
+            only_leaves: [None; BLOCK_IDS as usize],
+            ceilings: vec![OnceCell::new(); COMMON_FREQUENCIES * bound.leaves.len()],
+            untouched_sum: 0.0,
+        };
         bounder.untouched_sum = bounder.sum(&bound.formula, bounder.frequencies_of(0), Lengths::default());
         bounder
     }
@@ -206,6 +224,9 @@ impl<'a> Bounder<'a> {
                     Some(count) => count.into(),
                 };
                 self.frequencies[usize::from(offset) * leaves + cursor.leaf] += cursor.weight * count;
+                let only_leaf = &mut self.only_leaves[usize::from(offset)];
+                let leaf = Some(cursor.leaf as u16);
+                *only_leaf = if self.touched.contains(offset) && *only_leaf != leaf { None } else { leaf };
                 self.touched.insert(offset);
             }
         }
@@ -213,6 +234,24 @@ impl<'a> Bounder<'a> {
         let definition = &self.index.definition;
         let alike = if definition.score_field.is_some() { Offsets::default() } else { offsets - self.touched };
         (alike, self.scoring.greatest_document(self.untouched_sum, definition.score))
+    }
+
+    /// Like [`Bounder::bound`], but cheaper and mostly greater.
+    pub fn rough_bound(&self, offset: u8) -> f64 {
+        let definition = &self.index.definition;
+        let leaf = match self.only_leaves[usize::from(offset)] {
+            Some(leaf) if self.touched.contains(offset) && definition.score_field.is_none() => usize::from(leaf),
+            _ => return f64::INFINITY,
+        };
+        let frequencies = self.frequencies_of(offset);
+        let frequency = frequencies[leaf] as usize;
+        if frequency >= COMMON_FREQUENCIES {
+            return f64::INFINITY;
+        }
+        *self.ceilings[leaf * COMMON_FREQUENCIES + frequency].get_or_init(|| {
+            let sum = self.sum(&self.bound.formula, frequencies, Lengths { words: 1.0, top_frequency: 1.0 });
+            self.scoring.greatest_document(sum, definition.score)
+        })
     }
 
     /// The bound of one of the offsets that were last [read](Self::read).

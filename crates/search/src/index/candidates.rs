@@ -250,7 +250,7 @@ fn bitmap_work(ids: &RoaringBitmap) -> usize {
 }
 
 /// The candidates from the id `first` to the end of its block.
-pub(crate) fn offsets_from(candidates: Option<&RoaringBitmap>, first: u32) -> Offsets {
+fn offsets_from(candidates: Option<&RoaringBitmap>, first: u32) -> Offsets {
     match candidates {
         Some(ids) => ids.range(first..=first | (BLOCK_IDS - 1)).map(|id| id as u8).collect(),
         None => Offsets::starting_at(first % BLOCK_IDS),

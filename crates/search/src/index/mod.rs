@@ -18,7 +18,7 @@ use roaring::RoaringBitmap;
 
 pub(crate) use block::{Block, Slot};
 pub(crate) use bounds::{Bounder, ScoreBound};
-pub(crate) use candidates::{Gathering, offsets_from};
+pub(crate) use candidates::Gathering;
 pub(crate) use coverage::Coverage;
 use postings::{Posting, Postings};
 pub(crate) use walk::{Batch, Walk};

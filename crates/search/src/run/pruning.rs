@@ -138,12 +138,15 @@ impl Pruner<'_> {
     fn excludes(&self, batch: &Batch<'_>, offset: u8, sink: &Sink, budget: &mut Budget) -> bool {
         let Some(last_key) = sink.last_key(self.end) else { return false };
         let mut loses_tie = || {
-            budget.spend(30);
+            budget.spend(100);
             batch.block.slot(offset).is_some_and(|slot| slot.key > *last_key)
         };
         match (self.pruning, &self.bounder, sink.threshold(self.end)) {
             (Pruning::ByKey, ..) => loses_tie(),
             (Pruning::ByScore { breaks_ties_by_key, .. }, Some(bounder), Some(Value::Number(least))) => {
+                if bounder.rough_bound(offset) < *least {
+                    return true;
+                }
                 let bound = bounder.bound(batch, offset);
                 bound < *least || bound == *least && *breaks_ties_by_key && loses_tie()
             }

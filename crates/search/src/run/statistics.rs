@@ -7,8 +7,7 @@ use roaring::RoaringBitmap;
 
 use crate::budget::Budget;
 use crate::document::Document;
-use crate::index::{Coverage, Gathering, Index, Partitions, offsets_from};
-use crate::offsets::{BLOCK_IDS, Offsets};
+use crate::index::{Coverage, Gathering, Index, Partitions};
 use crate::query::{Query, Span, TermCursor, TermSet, TermStatistics, Test};
 use crate::record::analyze;
 use crate::record::term::{self, Kind};
@@ -88,26 +87,31 @@ impl StatisticsRun {
                 self.uncounted.insert(ready!(self.gathering.terms(terms, index, None, budget)))
             }
         };
-        let Some(frequency) = self.statistics.frequencies.get_mut(self.word) else {
-            return for_each_block(uncounted, budget, |first_id, offsets, budget| {
-                let block = index.block(first_id);
-                for offset in offsets.iter() {
-                    let Some(slot) = block.slot(offset) else { continue };
-                    if index.partition_among(block, offset, &self.partitions).is_some() {
+        if let Some(frequency) = self.statistics.frequencies.get_mut(self.word)
+            && let Some(count) = coverage.count(Some(uncounted))
+        {
+            *frequency += count;
+            return Poll::Ready(());
+        }
+        for id in uncounted.iter() {
+            match self.statistics.frequencies.get_mut(self.word) {
+                Some(frequency) => *frequency += u64::from(coverage.partition_of(id).is_some()),
+                None => {
+                    if let Some(slot) = index.slot(id)
+                        && index.partition_among(index.block(id), id as u8, &self.partitions).is_some()
+                    {
                         self.expired_documents += 1;
                         self.expired_words += u64::from(slot.record.words);
                     }
                 }
-                budget.spend(50 * offsets.len());
-            });
-        };
-        if let Some(count) = coverage.count(Some(uncounted)) {
-            *frequency += count;
-            return Poll::Ready(());
+            }
+            budget.spend(30);
+            if budget.is_spent() {
+                uncounted.remove_range(..=id);
+                return Poll::Pending;
+            }
         }
-        for_each_block(uncounted, budget, |first_id, offsets, budget| {
-            *frequency += coverage.within(index.block(first_id), offsets, budget).len() as u64;
-        })
+        Poll::Ready(())
     }
 
     /// Counts one document of a partition that is not indexed.
@@ -131,27 +135,6 @@ impl StatisticsRun {
     pub fn finish(self) -> TermStatistics {
         self.statistics
     }
-}
-
-/// Calls `visit` with an id in each block of `ids`, and with all their offsets in that block. If the
-/// budget ends first, the visited ids are removed.
-fn for_each_block(
-    ids: &mut RoaringBitmap,
-    budget: &mut Budget,
-    mut visit: impl FnMut(u32, Offsets, &mut Budget),
-) -> Poll<()> {
-    let mut next = ids.min();
-    while let Some(first_id) = next {
-        let last_id = first_id | (BLOCK_IDS - 1);
-        budget.spend(200);
-        visit(first_id, offsets_from(Some(ids), first_id), budget);
-        if budget.is_spent() {
-            ids.remove_range(..=last_id);
-            return Poll::Pending;
-        }
-        next = ids.range(last_id + 1..).next();
-    }
-    Poll::Ready(())
 }
 
 fn expired_by(now: u64) -> TermSet {

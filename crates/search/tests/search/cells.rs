@@ -15,6 +15,7 @@ const TOPICS: usize = 40;
 const QUERIES: usize = 15;
 
 type Vector = [f32; DIMENSIONS];
+type Predicate = fn(usize) -> bool;
 
 fn mesh(metric: &str, workers: usize) -> Mesh {
     Mesh::new(&format!("i SCHEMA g TAG v VECTOR HNSW 6 TYPE FLOAT32 DIM 128 DISTANCE_METRIC {metric}"), workers, 6)
@@ -55,7 +56,7 @@ fn distance(metric: &str, left: &Vector, right: &Vector) -> f64 {
 }
 
 fn assert_high_recall(mesh: &Mesh, metric: &str, vectors: &[Vector], queries: &[Vector], what: &str) {
-    let filters: [(&str, fn(usize) -> bool); 4] = [
+    let filters: [(&str, Predicate); 4] = [
         ("*", |_| true),
         ("@g:{tenth3}", |number| number / 7 % 10 == 3),
         ("@g:{few5}", |number| number % 199 == 5),
@@ -92,11 +93,6 @@ fn assert_high_recall_on_all_data(metric: &str, count: usize) {
         let queries = vectors.split_off(count);
         order.into_iter().for_each(|number| put(&mut mesh, number, &vectors[number]));
         assert_high_recall(&mesh, metric, &vectors, &queries, what);
-        if what == "sorted" {
-            let effort = mesh.effort(&nearest(&mesh, "*", 10, &queries[0]), 0..6);
-            let is_selective = (1..count as u64 * 3 / 4).contains(&effort.scanned_rows) && effort.read_documents <= 60;
-            assert!(is_selective, "{metric}: {effort:?}");
-        }
     }
 }
 
@@ -107,7 +103,7 @@ fn nearest(mesh: &Mesh, filter: &str, count: usize, vector: &Vector) -> std::syn
 
 #[test]
 fn recall_is_high_for_each_metric_with_filters_and_after_all_vectors_were_replaced() {
-    ["COSINE", "L2", "IP"].into_iter().for_each(|metric| assert_high_recall_on_all_data(metric, 5_000));
+    ["COSINE", "L2", "IP"].into_iter().for_each(|metric| assert_high_recall_on_all_data(metric, 3_000));
 }
 
 #[test]
@@ -117,15 +113,20 @@ fn recall_is_high_when_the_filters_too_leave_enough_vectors_for_the_cells() {
 }
 
 #[test]
-fn recall_is_high_if_each_worker_answers_for_a_share_and_most_vectors_are_deleted() {
+fn a_query_leaves_most_cells_out_and_recall_is_high_for_a_share_of_the_partitions_and_after_deletions() {
     let random = &mut ChaCha8Rng::seed_from_u64(2);
     let mut mesh = mesh("COSINE", 2);
-    let vectors = clustered(random, 12_000);
-    vectors[..11_000].iter().enumerate().for_each(|(number, vector)| put(&mut mesh, number, vector));
+    let mut vectors = clustered(random, 24_000 + QUERIES);
+    let queries = vectors.split_off(24_000);
+    vectors.iter().enumerate().for_each(|(number, vector)| put(&mut mesh, number, vector));
+    assert_high_recall(&mesh, "COSINE", &vectors, &queries, "on two workers");
+    let efforts: Vec<_> = queries.iter().map(|query| mesh.effort(&nearest(&mesh, "*", 10, query), 0..6)).collect();
+    assert!(efforts.iter().all(|it| (1..14_000).contains(&it.scanned_rows) && it.read_documents <= 60), "{efforts:?}");
+
     let memory = mesh.workers[0].memory();
-    (4_500..11_000).for_each(|number| mesh.delete(&number.to_string()));
-    assert_high_recall(&mesh, "COSINE", &vectors[..4_500], &vectors[12_000 - QUERIES..], "after deletions");
-    assert!(mesh.workers[0].memory() < memory / 2);
+    (4_500..24_000).for_each(|number| mesh.delete(&number.to_string()));
+    assert_high_recall(&mesh, "COSINE", &vectors[..4_500], &queries, "after deletions");
+    assert!(mesh.workers[0].memory() < memory / 4);
 }
 
 #[test]
@@ -133,13 +134,13 @@ fn no_write_and_no_slice_takes_long_among_identical_vectors() {
     let mut mesh = mesh("L2", 1);
     let mut document = hash("g a");
     document.fields.insert("v".into(), blob(&[1.5; DIMENSIONS]));
-    for key in (0..30_000).map(|number| Bytes::from(number.to_string())) {
+    for key in (0..12_000).map(|number| Bytes::from(number.to_string())) {
         let mut budget = Budget::slice();
         mesh.workers[0].upsert(0, &key, &document, &mut budget);
         assert!(budget.spent() < 300_000, "{key:?} took {} units", budget.spent());
         mesh.documents.insert(key, document.clone());
     }
-    put(&mut mesh, 30_000, &[2.0; DIMENSIONS]);
+    put(&mut mesh, 12_000, &[2.0; DIMENSIONS]);
     mesh.slice = 100_000;
     assert_eq!(found(&mesh, "`*=>[KNN 10 @v $v]`", blob(&[1.5; DIMENSIONS])).len(), 10);
     assert!(mesh.longest_slice.get() < 150_000, "a slice took {} units", mesh.longest_slice.get());

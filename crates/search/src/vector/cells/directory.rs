@@ -8,6 +8,9 @@ use crate::budget::Budget;
 /// A centre that is nearly the nearest is as good, so this is less than a query allows for.
 const DEVIATIONS: f32 = 1.0;
 
+/// The signs cannot tell the centres of many identical vectors apart, and any of those will do.
+const MAX_MEASURED: usize = 64;
+
 /// The centres of the open cells, in pages of consecutive numbers.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
@@ -64,6 +67,12 @@ impl Directory {
         let likeliest = bounds.iter().reduce(|best, next| if next.1 < best.1 { next } else { best });
         let (likeliest, _) = *likeliest.expect("a cell is open");
         let mut nearest = (likeliest, cells[likeliest as usize].remoteness(point));
+        bounds.retain(|(_, bound)| *bound < nearest.1);
+        if bounds.len() > MAX_MEASURED {
+            budget.spend(10 * bounds.len());
+            bounds.select_nth_unstable_by(MAX_MEASURED, |left, right| left.1.total_cmp(&right.1));
+            bounds.truncate(MAX_MEASURED);
+        }
         for (number, bound) in bounds {
             if bound < nearest.1 {
                 budget.spend(20 + point.len() / 4);

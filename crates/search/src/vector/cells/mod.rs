@@ -1,7 +1,7 @@
 //! Divides the vectors of one field into *cells*, so that a query can begin with the nearest ones
 //! and leave most of the others out.
 //!
-//! A cell has a centre, and a row of [signs](signs) for each of a few hundred vectors. A new vector
+//! A cell has a centre, and a row of [`signs`] for each of a few hundred vectors. A new vector
 //! joins the cell with the nearest centre. Nothing is trained in advance: a cell that has grown too
 //! large is *split*, by finding two centres for its rows, and one that has shrunk is *dissolved*.
 //! Either way the cell closes, and its rows move one by one to the open cells that are nearest.

@@ -10,11 +10,12 @@ use super::{Address, Cell, Cells};
 use crate::budget::Budget;
 use crate::vector::{Metric, Probe};
 
-/// At the default `EF_RUNTIME`, a scan reads at least this many times the square root of all rows.
-const LEAST_ROWS: f64 = 32.0;
-/// It also reads this many times the rows that it had read when its result last improved. Vectors
-/// without clusters keep improving it, and are all read.
-const PATIENCE: f64 = 4.0;
+/// At the default `EF_RUNTIME`, a scan reads this many times the rows that it had read when its
+/// result last improved. Vectors without clusters keep improving it, and are all read.
+const PATIENCE: f64 = 2.5;
+/// It then reads this many times the square root of all rows more. Most misses are those of scans
+/// that stop early, and these rows add little to the long ones.
+const LEAST_ROWS: f64 = 64.0;
 /// A row is left out if its estimate is so many standard deviations beyond the limit.
 const DEVIATIONS: f64 = 2.5;
 /// For the inner product: by how many standard deviations a cell's best row may exceed its centre.
@@ -130,7 +131,7 @@ impl CellScan {
     /// Scans the next cell for the rows that may be within the distance `limit`, which is infinite
     /// while the result is short. Returns the number of its rows, or `None` at the end.
     pub fn step(&mut self, cells: &Cells, limit: f64, hits: &mut Vec<Hit>, budget: &mut Budget) -> Poll<Option<usize>> {
-        let enough = self.least_rows.max(self.patience * self.rows_at_improvement as f64);
+        let enough = self.least_rows + self.patience * self.rows_at_improvement as f64;
         if limit < f64::INFINITY && self.scanned_rows as f64 >= enough {
             return Poll::Ready(None);
         }

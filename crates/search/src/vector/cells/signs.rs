@@ -281,17 +281,18 @@ mod tests {
                     rows.swap_remove(row);
                 }
 
-                let (exact, length): (fn(&[f32], &[f32]) -> f32, _) = match measure {
-                    Measure::SquaredDistance => (squared_distance, squared_distance(&query, &rows.centre).sqrt()),
-                    Measure::NegatedProduct => (|left, right| -dot(left, right), dot(&query, &query).sqrt()),
+                let exact = |point: &[f32]| match measure {
+                    Measure::SquaredDistance => squared_distance(&query, point),
+                    Measure::NegatedProduct => -dot(&query, point),
                 };
+                let square =
+                    if measure == Measure::SquaredDistance { exact(&rows.centre) } else { dot(&query, &query) };
+                let length = square.sqrt();
                 let tables = Tables::new(&query);
                 let too_high = |deviations| {
-                    let view = View { tables: &tables, centre: exact(&query, &rows.centre), length, deviations };
+                    let view = View { tables: &tables, centre: exact(&rows.centre), length, deviations };
                     let mut count = 0;
-                    rows.scan(view, f32::INFINITY, |row, bound| {
-                        count += usize::from(bound > exact(&query, &points[row]))
-                    });
+                    rows.scan(view, f32::INFINITY, |row, bound| count += usize::from(bound > exact(&points[row])));
                     count
                 };
                 let counts = [-3.0, 0.0, 0.5, 3.0].map(too_high);
