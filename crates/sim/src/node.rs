@@ -26,6 +26,7 @@ use keyval_engine::commands::cross_range::Confinement;
 use keyval_faults::sites;
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::router::raw::RawInput;
+use keyval_machines::search::with_tiny_cells;
 use keyval_machines::store::{Progress, Store};
 use keyval_machines::{Machine, router, store};
 use keyval_messages::archive::ArchivedCopy;
@@ -278,7 +279,9 @@ impl Node {
             checks_without_data: BTreeMap::new(),
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
             compression: None,
-            stores: (0..setup.workers).map(|worker| Store::with_limits(config(worker), setup.limits)).collect(),
+            stores: (0..setup.workers)
+                .map(|worker| with_tiny_cells(Store::with_limits(config(worker), setup.limits)))
+                .collect(),
             routers: (0..setup.workers).map(router).map(deferring).collect(),
             workers: (0..setup.workers).map(config).map(Worker::new).collect(),
             confinement,

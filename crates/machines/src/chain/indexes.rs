@@ -19,7 +19,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::writes::WriteRef;
-use keyval_search::{Budget, Index};
+use keyval_search::{Budget, CellSizes, Index};
 use keyval_types::{Database, RangeId};
 
 use self::prefixes::Prefixes;
@@ -73,6 +73,8 @@ pub(crate) struct Indexes {
     pub may_lack_ranges: bool,
     /// Whether writes to indexed keys must wait until the queue is shorter.
     pub holds_writes: bool,
+    /// For the indexes that are created from now on.
+    pub cell_sizes: CellSizes,
 }
 
 #[derive(Debug)]
@@ -97,7 +99,7 @@ struct Backfill {
 /// A copy builds its indexes anew.
 impl Clone for Indexes {
     fn clone(&self) -> Self {
-        Self::default()
+        Self { cell_sizes: self.cell_sizes, ..Self::default() }
     }
 }
 
@@ -157,7 +159,8 @@ impl Indexes {
             // Every node can read a definition that the feature level allows. Queries fail on a damaged one.
             let Ok(definition) = parse_definition(&stored.arguments) else { continue };
             self.prefixes[database.number()].add(stored.id, definition.prefixes());
-            self.all.insert(stored.id, WorkerIndex { database, index: Index::new(Arc::new(definition)) });
+            let index = Index::with_cell_sizes(Arc::new(definition), self.cell_sizes);
+            self.all.insert(stored.id, WorkerIndex { database, index });
             has_new_index[database.number()] = true;
         }
         if has_new_index.contains(&true) {

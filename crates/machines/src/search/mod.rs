@@ -34,7 +34,7 @@ pub use self::assembly::{Assembly, to_reply};
 pub use self::layout::ShardLayout;
 pub use self::memory::{OutOfMemory, QueryMemory, Reservation};
 use self::protocol::{KeyFilter, MAX_DEPARTING_KEYS, QueryText, RangeSet, ShardReply, ShardRequest, Task};
-pub use crate::store::search::{IndexUsage, find_divergence, index_usage, set_query_memory};
+pub use crate::store::search::{IndexUsage, find_divergence, index_usage, set_query_memory, with_tiny_cells};
 
 /// One try of a query, or of the count for `FT.INFO`, under one definition and one table of key groups.
 #[derive(Debug)]

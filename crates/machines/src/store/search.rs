@@ -14,7 +14,7 @@ use std::time::Duration;
 pub use check::find_divergence;
 use job::{Job, Leftovers, Turn, failed};
 use keyval_messages::request::{NotApplied, Outcome};
-use keyval_search::Budget;
+use keyval_search::{Budget, CellSizes};
 use keyval_types::{Instant, Now, RangeId, Version};
 use keyval_wire::codec;
 use scope::Scopes;
@@ -128,6 +128,12 @@ pub fn index_usage(store: &Store) -> IndexUsage {
 /// Has a store's queries count toward the limit of its node.
 pub fn set_query_memory(store: &mut Store, memory: Arc<QueryMemory>) {
     store.searches.memory = memory;
+}
+
+/// Gives a new store cells so small that the simulator's few vectors split and dissolve them.
+pub fn with_tiny_cells(mut store: Store) -> Store {
+    store.shared.indexes.cell_sizes = CellSizes::TINY;
+    store
 }
 
 impl Store {

@@ -3,6 +3,8 @@
 //! A search must return each key once, with a value that it had during the search, and must not miss one that matched throughout. Its
 //! total must be the number of its rows: the merge folds two rows of one key into one, so only the total shows a key that was found twice. Before
 //! each search, every index is also compared with a scan of its replicas. A key is *retired* once its value is in doubt, and is then ignored.
+//!
+//! Some searches ask for the nearest vectors, in tiny cells. Only one that has as many rows as it asked for may miss a key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +28,11 @@ use crate::client::outcome_of;
 use crate::network::{Host, between};
 
 const INDEX: &str = "docs";
-const DEFINITION: &str = "docs ON HASH PREFIX 1 doc: SCHEMA v NUMERIC t TEXT";
+const DEFINITION: &str = "docs ON HASH PREFIX 1 doc: SCHEMA v NUMERIC t TEXT \
+    e VECTOR HNSW 6 TYPE UINT8 DIM 128 DISTANCE_METRIC L2";
 const KEYS: usize = 16;
+/// More rows than there are keys.
+const ALL_ROWS: usize = 10_000;
 
 const TIMEOUT: Duration = Duration::from_secs(12);
 const THINK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(300));
@@ -64,6 +69,8 @@ struct Search {
     query: Arc<Query>,
     /// The least value that matches.
     least: u64,
+    /// The most rows that the result may have.
+    most_rows: usize,
     machine: MeshSearch,
     /// The request in flight, and the number of its parts.
     request: Option<(u64, usize)>,
@@ -74,6 +81,11 @@ struct Search {
 
 fn arguments(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::from(word.replace('~', " "))).collect()
+}
+
+/// The vector of the hashes with this value. Its elements are digits, and many values have the same.
+fn vector_of(value: u64) -> String {
+    (1..=8).map(|part| format!("{:016x}", (value % 24 * 8 + part).wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect()
 }
 
 impl World {
@@ -164,7 +176,9 @@ impl World {
         let keys: Vec<String> = std::iter::once(first.clone()).chain(second).collect();
         // With this padding a hash is too large to be packed.
         let padding = "x".repeat(if self.random.gen_ratio(1, 4) { 2_000 } else { 1 });
-        let set = |key: &String| arguments(&format!("HSET {key} v {number} t word{} p {padding}", number % 3));
+        let vector = vector_of(number);
+        let set =
+            |key: &String| arguments(&format!("HSET {key} v {number} t word{} e {vector} p {padding}", number % 3));
         let (command, keys, value) = match self.random.gen_range(0..10) {
             0 => {
                 self.searches.keys.remove(&first);
@@ -172,8 +186,9 @@ impl World {
             }
             1 | 2 => (arguments(&format!("DEL {}", keys.join(" "))), keys, None),
             3..6 => {
-                let script =
-                    format!("for~_,key~in~ipairs(KEYS)~do~redis.call('hset',key,'v',{number},'t','word0')~end");
+                let script = format!(
+                    "for~_,key~in~ipairs(KEYS)~do~redis.call('hset',key,'v',{number},'t','word0','e','{vector}')~end"
+                );
                 (arguments(&format!("EVAL {script} {} {}", keys.len(), keys.join(" "))), keys, Some(number))
             }
             _ => (set(&first), vec![first], Some(number)),
@@ -240,11 +255,17 @@ impl World {
         let values: Vec<u64> = self.searches.keys.values().flatten().copied().collect();
         let least = values.get(self.random.gen_range(0..2 * KEYS)).copied().unwrap_or(0);
         let words = if self.random.gen_ratio(1, 3) { "~(word0|word1|word2)" } else { "" };
-        let text = QueryText {
-            kind: QueryKind::Search,
-            arguments: arguments(&format!("@v:[{least}~+inf]{words} RETURN 1 v LIMIT 0 10000")),
+        let nearest = [None, Some(ALL_ROWS), None, Some(3)][id as usize % 4];
+        let most_rows = nearest.unwrap_or(ALL_ROWS);
+        let search = |nearest: Option<usize>| {
+            let clause = nearest.map(|count| format!("=>[KNN~{count}~@e~$e] PARAMS 2 e {}", vector_of(id)));
+            let clause = clause.unwrap_or_default();
+            arguments(&format!("@v:[{least}~+inf]{words}{clause} RETURN 1 v LIMIT 0 {ALL_ROWS}"))
         };
-        self.compare_indexes(&text.arguments);
+        let text = QueryText { kind: QueryKind::Search, arguments: search(nearest) };
+        // The cells may miss a neighbour that a scan finds, so both are asked for all.
+        self.compare_indexes(&search(nearest.map(|_| ALL_ROWS)));
+        self.compare_indexes(&arguments("word0|word1 WITHSCORES NOCONTENT LIMIT 0 2"));
         let dictionary = self.dictionary(host)?;
         let index = dictionary.indexes().find(self.database, INDEX.as_bytes())?.clone();
         let definition = Arc::new(parse_definition(&index.arguments).expect("the definition is valid"));
@@ -260,7 +281,17 @@ impl World {
             .map(|(key, value)| (key.clone(), running(key).into_iter().chain([*value]).collect()));
         let process = self.places[host.0].process;
         let generation = self.trusted_generation();
-        Some(Search { host, process, query, least, machine, request: None, possible: possible.collect(), generation })
+        Some(Search {
+            host,
+            process,
+            query,
+            least,
+            most_rows,
+            machine,
+            request: None,
+            possible: possible.collect(),
+            generation,
+        })
     }
 
     fn compare_indexes(&mut self, arguments: &[Bytes]) {
@@ -283,6 +314,7 @@ impl World {
         for (key, possible) in search.possible.iter().filter(|(key, _)| self.searches.keys.contains_key(*key)) {
             let found: Vec<u64> = rows.iter().filter(|(other, _)| other == key).map(|(_, value)| *value).collect();
             let is_right = match found[..] {
+                [] if rows.len() == search.most_rows => true,
                 [] => possible.iter().any(|value| value.is_none_or(|value| value < search.least)),
                 [value] => value >= search.least && possible.contains(&Some(value)),
                 _ => false,
