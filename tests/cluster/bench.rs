@@ -59,7 +59,8 @@ fn compression_is_measured_and_missing_records_get_a_hint() {
 
 #[test]
 fn searches_are_measured() {
-    let text = measure("search", "A tag,last page");
+    let text = measure("search", "A tag,last page,nearest ten");
+    assert_has(&text, &["| The nearest ten, 3000 passages |", "recall "]);
     assert_has(&text, &["## Search", "| A tag with one hit |", "| The last page, sorted |"]);
 }
 

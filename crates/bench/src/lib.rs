@@ -108,6 +108,9 @@ struct RunArguments {
     /// An uncompressed Packages file of Debian, for the part compression. Defaults to the output of `apt-cache dumpavail`.
     #[arg(long, value_name = "FILE")]
     packages: Option<PathBuf>,
+    /// A folder with passages.txt and vectors.f32, for the part search. Defaults to generated passages.
+    #[arg(long, value_name = "FOLDER")]
+    corpus: Option<PathBuf>,
     /// The results file. Defaults to DATE-COMMIT.json in benches/results, or in target/bench/experiments with --filter or --baseline.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -150,7 +153,7 @@ enum RunPart {
     Ordering,
     /// Single and multi-key commands on a packed and a spread mesh with one and four workers, against Valkey with a replica.
     Layouts,
-    /// Queries by tag and by word, and paging, on one node. Redis takes part if it has its search module.
+    /// Queries by tag, word and vector, and paging, on one node. Redis takes part if it has its search module.
     Search,
 }
 
@@ -274,6 +277,7 @@ impl Results {
             moves: Vec::new(),
             failovers: Vec::new(),
             large_copies: Vec::new(),
+            recalls: Vec::new(),
             failures: Vec::new(),
         })
     }

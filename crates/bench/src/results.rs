@@ -41,6 +41,8 @@ pub(super) struct Results {
     pub(super) failovers: Vec<Failover>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) large_copies: Vec<LargeCopy>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) recalls: Vec<Recall>,
     /// Parts that could not be finished, and why.
     pub(super) failures: Vec<String>,
 }
@@ -111,6 +113,14 @@ impl Case {
         let workers = if self.workers > 1 { format!(" workers={}", self.workers) } else { String::new() };
         format!("{what} pipeline={pipeline} connections={connections} value={value}{workers}")
     }
+}
+
+/// How many of the nearest neighbours a server has found in a case of the part `search`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Recall {
+    pub(super) what: String,
+    pub(super) peer: String,
+    pub(super) share: f64,
 }
 
 /// One server's results under a load.

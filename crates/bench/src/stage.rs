@@ -21,6 +21,8 @@ pub(super) struct Stage {
     pub(super) measured: Duration,
     /// The file with Debian's package records.
     pub(super) packages: Option<PathBuf>,
+    /// The folder with passages and their embeddings.
+    pub(super) corpus: Option<PathBuf>,
     /// Another keyval binary, which takes the place of Valkey and Redis.
     baseline: Option<PathBuf>,
     counts_instructions: bool,
@@ -52,6 +54,7 @@ impl Stage {
             rounds: arguments.rounds.map_or(rounds, usize::from),
             measured: Duration::from_secs_f64(arguments.seconds.unwrap_or(seconds)),
             packages: arguments.packages.clone(),
+            corpus: arguments.corpus.clone(),
             baseline,
             counts_instructions,
             filter: arguments.filter.clone(),

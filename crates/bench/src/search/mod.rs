@@ -1,5 +1,8 @@
 //! Queries on an index of hashes, on one node without persistence. Only the servers that have the `FT.*` commands take part.
 
+mod corpus;
+mod retrieval;
+
 use keyval_messages::client::Reply;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -72,7 +75,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
             results.cases.push(contest_by(stage, &names, stage.rounds, case, measure)?);
         }
     }
-    Ok(())
+    retrieval::run(stage, &peers, results)
 }
 
 fn random_documents(count: u32, round: usize) -> Sequence {
