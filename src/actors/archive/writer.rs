@@ -22,6 +22,7 @@ use super::write_rate::{self, WriteRate};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
+use crate::actors::state::data_size;
 use crate::actors::state::node::Node;
 
 /// The pause between attempts on an unavailable archive.
@@ -173,7 +174,7 @@ impl Writer {
         if !is_due || is_being_read {
             return self.compact(true);
         }
-        self.archive.set_live_bytes(self.node.sum(|stats| &stats.dataset));
+        self.archive.set_live_bytes(data_size::of(&self.node).plain_bytes);
         self.is_compacted = !self.compact(false);
         if self.is_compacted {
             self.rate.finish_compaction();

@@ -41,6 +41,7 @@ mod overlay;
 mod reclaim;
 mod side_file;
 mod sorted_changes;
+mod spilled_runs;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -70,7 +71,7 @@ struct Sizes {
     piece: usize,
     /// A range's uncompacted changes (its log tail) must exceed this size before their size triggers a compaction.
     tail: u64,
-    /// The most uncompacted changes that one compaction merges, unless the range itself is larger. Bounds the memory used.
+    /// The uncompacted changes that one compaction sorts in memory. It merges more only in a larger range, through runs on disk.
     compaction: u64,
     /// The log must exceed this size before ranges are compacted to free its oldest appends.
     log: u64,
@@ -147,8 +148,7 @@ impl Embedded {
         Self::open_within(directory, COMPACTION_BYTES)
     }
 
-    /// Like [`Embedded::open`]. A compaction merges `memory` bytes at once, unless its range is larger, and the page cache takes at
-    /// most an eighth of that.
+    /// Like [`Embedded::open`]. A compaction takes about `memory` bytes, and the page cache at most an eighth of that.
     #[doc(hidden)]
     pub fn open_within(directory: &Path, memory: usize) -> Result<Self, ArchiveError> {
         let (path, place) = (directory.join(Self::FILE), directory.display().to_string());

@@ -37,6 +37,18 @@ pub enum NetEffect {
     Expiry(Option<u64>),
 }
 
+impl NetEffect {
+    /// The one change that has this effect on a record.
+    pub fn into_change(self, key: RecordKey) -> Change {
+        match self {
+            Self::Deleted if key.is_element => Change::DeleteElement(key.bytes),
+            Self::Deleted => Change::Delete(key.bytes),
+            Self::Value(kind, value) => Change::put(kind, key.bytes, value),
+            Self::Expiry(expiry) => Change::Expire(key.bytes, expiry),
+        }
+    }
+}
+
 /// The record that a change concerns, and its effect. None for [`Change::Clear`]. The change must be no drop.
 pub fn effect(change: Change) -> Option<(RecordKey, NetEffect)> {
     let (bytes, is_element, effect) = match change {
@@ -64,7 +76,8 @@ impl Latest {
         latest
     }
 
-    fn push(&mut self, change: Change) {
+    /// Adds a later change, which must be no drop.
+    pub fn push(&mut self, change: Change) {
         match effect(change) {
             Some((key, NetEffect::Expiry(expiry))) => match self.keys.entry(key).or_insert(NetEffect::Expiry(expiry)) {
                 NetEffect::Deleted => {}

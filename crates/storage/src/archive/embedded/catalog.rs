@@ -259,8 +259,9 @@ impl Catalog {
     pub fn finish_compaction(&mut self, range: RangeId, base: Base, pieces: usize) {
         let stored = self.ranges.entry(range);
         stored.compacted_through = stored.last_append_of(pieces);
-        if stored.base.first < stored.base.end {
-            self.waste.push_back(Waste::Bases(stored.base.first..=stored.base.end - 1));
+        // The runs of the compaction lie between the two bases.
+        if stored.base.first < base.first {
+            self.waste.push_back(Waste::Bases(stored.base.first..=base.first - 1));
         }
         let gone: Vec<Location> = stored.tail.drain(..pieces).collect();
         stored.tail_bytes -= gone.iter().map(|piece| u64::from(piece.length)).sum::<u64>();

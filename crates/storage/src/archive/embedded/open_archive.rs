@@ -538,7 +538,7 @@ impl OpenArchive {
     }
 
     fn commit_step(&mut self, abandoned: bool, mut done: Vec<Compaction>) -> Result<(), Fault> {
-        let unfinished = self.compaction.as_ref().map(|compaction| compaction.new.first);
+        let unfinished = self.compaction.as_ref().map(Compaction::first_key);
         let (mut swept, mut deleted, mut key_sum) = (0, 0, self.key_sum);
         store::change(&self.store, |transaction| {
             let (mut meta, mut pieces) = (transaction.open_table(META)?, transaction.open_table(BASES)?);

@@ -30,6 +30,7 @@ fn number_of(serial: Serial) -> u64 {
 #[derive(Debug, Default)]
 pub struct SortedChanges {
     batches: Vec<Bytes>,
+    batch_bytes: usize,
     marks: Vec<Mark>,
     /// The serial numbers of the dropped collections. Drops have no marks.
     dropped: BTreeSet<u64>,
@@ -65,6 +66,7 @@ impl SortedChanges {
             }
         }
         if self.marks.len() > first {
+            self.batch_bytes += encoded.len();
             self.batches.push(encoded);
         }
         if !last_drops.is_empty() {
@@ -75,6 +77,16 @@ impl SortedChanges {
             self.dropped.extend(last_drops.into_keys().map(number_of));
         }
         Some(())
+    }
+
+    /// The bytes of the changes and of their index.
+    pub fn memory(&self) -> usize {
+        self.batch_bytes + size_of_val(&self.marks[..])
+    }
+
+    /// Forgets the changes, but not the drops, which also undo the batches that are added later.
+    pub fn clear(&mut self) {
+        *self = Self { dropped: std::mem::take(&mut self.dropped), ..Self::default() };
     }
 
     /// Sorts the changes added since the last call into a run, so that the final sort is cheap.

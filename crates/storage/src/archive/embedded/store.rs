@@ -45,7 +45,7 @@ const FIRST_FORMAT: u64 = 1;
 /// - `format`: the on-disk format.
 /// - `salt`: the salt of the write-ahead log.
 /// - `noted` and `noted, again`: the sequence number of the last checkpoint.
-/// - `folding`: the first piece of a base that an unfinished compaction is writing.
+/// - `folding`: the first piece that an unfinished compaction has written.
 /// - `there`: the key sum, see [`entry_key_sum`].
 pub const META: TableDefinition<&str, u64> = TableDefinition::new("meta");
 /// The state of each range as of its last compaction.

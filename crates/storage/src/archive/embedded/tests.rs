@@ -16,6 +16,7 @@ use crate::disk::Disk;
 mod annex;
 mod format;
 mod full_disk;
+mod memory;
 mod reclaim;
 
 /// Tiny limits, so that a few keys exercise the same paths as millions. The write-ahead log has room for five entries.
