@@ -9,7 +9,9 @@ use twox_hash::XxHash3_64;
 
 use super::{Options, execute_with};
 use crate::keyspace::Keyspace;
-use crate::keyspace::compression::{Compressor, Cursor, Encoder, Goal, Sizes, TrainingSample, take_copied_bytes};
+use crate::keyspace::compression::{
+    Compressor, Cursor, Encoder, Goal, Loader, Sizes, TrainingSample, allow_expansion, copies, take_copied_bytes,
+};
 
 fn random(seed: u64, number: u64) -> u64 {
     XxHash3_64::oneshot_with_seed(seed, &number.to_le_bytes())
@@ -67,9 +69,12 @@ fn commands_cannot_tell_which_values_are_compressed() {
     let lines: Vec<&str> = "SET k# $|GET k#|APPEND k# $|STRLEN k#|DEL k# p# k1|PEXPIRE k# 9#|RENAME k# k7|HSET p# f $|\
         HPEXPIRE p# 7# FIELDS 1 f|HGETALL p#|RPUSH l $ #|LPUSH l $|LPOP l|LSET l # $|LREM l -1 #|LINSERT l BEFORE # $|\
         LPOS l # RANK -1|LRANGE l # 2#|HSET h # $|HDEL h #|HGET h #|HPEXPIRE h 5# FIELDS 1 #|SADD s $|SREM s $|ZADD z # $|\
-        ZREM z $|ZRANK z $|ZRANGE z 0 #|XADD x MAXLEN 3# * f $|XREVRANGE x + - COUNT #|JSON.SET j# . [\"$\",\"$\"]|JSON.GET j#"
+        ZREM z $|ZRANK z $|ZRANGE z 0 #|XADD x MAXLEN 3# * f $|XREVRANGE x + - COUNT #|JSON.SET j# . [\"$\",\"$\"]|JSON.GET j#|\
+        HKEYS h|HMGET h # 1# 2#|SINTERCARD 2 s t|SADD t $|SDIFF s t|SINTER s t|ZINTER 2 z s WITHSCORES|ZDIFF 2 z t|ZSCORE z $|\
+        ZINTERCARD 2 s z|SORT l ALPHA LIMIT # 2|LINDEX l #"
         .split('|')
         .collect();
+    let ballast = compressed();
     for seed in 0..3 {
         let mut plain = Keyspace::new();
         let mut keyspace = Keyspace::new();
@@ -79,6 +84,14 @@ fn commands_cannot_tell_which_values_are_compressed() {
             let [line, number, parts, goal, budget, chosen, ..] = random(seed, step).to_le_bytes().map(usize::from);
             let value = record(number as u64, [1, 3, 15, 30][parts % 4]);
             let line = lines[line % lines.len()].replace('#', &number.to_string()).replace('$', &value);
+            // Lookups and writes take other paths when the budget for plain bytes is spent.
+            if step % 1_000 < 500 {
+                take_copied_bytes(0);
+            }
+            while step % 1_000 >= 500 && !copies::are_piling_up() {
+                run(&mut ballast.clone(), "LRANGE l 0 -1");
+            }
+            allow_expansion(if step % 3 == 0 { usize::MAX } else { 0 });
             assert_eq!(run(&mut keyspace, &line), run(&mut plain, &line), "seed {seed}: {line:.40}");
             let goal = [Goal::Nothing, Goal::AllButHot, Goal::Everything, Goal::Everything][goal % 4];
             let mut compressor = compressor(goal, 16 * budget);
@@ -150,8 +163,6 @@ fn a_command_that_would_decompress_too_much_fails_without_effect() {
             _ => accepted.push(format!("{line:.20}")),
         }
     }
-    // Random draws look their elements up one by one, which the limit leaves alone.
-    accepted.retain(|line| !line.contains("RAND") && !line.starts_with("SPOP"));
     assert_eq!(accepted, [""; 0]);
     assert!(matches!(run_with(options, &mut keyspace, "LRANGE l 0 99"), Reply::Array(values) if values.len() == 100));
 }
@@ -193,4 +204,23 @@ fn a_quick_walk_finds_a_written_value_without_looking_at_the_others() {
     compressor.skips_settled = true;
     assert!(compressor.step(&encoder(0), &mut keyspace, &mut Cursor::default()));
     assert!(keyspace.keys().all(|entry| entry.is_compressed()));
+}
+
+#[test]
+fn a_loaded_range_is_compressed_as_well_after_a_range_of_other_values() {
+    let load = |loader: &mut Loader, seed: u64, count: u64| {
+        let mut keyspace = Keyspace::new();
+        for number in 0..count {
+            // Only a dictionary of this seed's values knows the field names.
+            let field = |field| format!("{:x}={:x};", random(seed, field), random(number, field) >> 52);
+            run(&mut keyspace, &format!("SET k{number} {}", (0..16).map(field).collect::<String>()));
+        }
+        loader.finish(Database::ZERO, &mut keyspace);
+        keyspace.bytes()
+    };
+    let mut loader = Loader::default();
+    let first = load(&mut loader, 1, 400);
+    load(&mut loader, 2, 4_000);
+    let again = load(&mut loader, 1, 400);
+    assert!(again <= first + first / 10, "{again} bytes after {first}");
 }

@@ -1,9 +1,12 @@
 //! Hash commands. Those that concern the expiry of fields are in `hash_expiry`.
 
+use std::ops::ControlFlow;
+
 use super::element_scan::ElementScan;
 use super::long_double::{self, LongDoubleError};
 use super::reply_budget::ReplyBudget;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn, random};
+use crate::keyspace::compression::copies::ReadLimit;
 use crate::keyspace::{Collection, Element, Kind};
 use keyval_resp as resp;
 
@@ -165,7 +168,16 @@ fn hgetall(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
 fn hkeys(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let hash = txn.read(args[1], Kind::Hash)?;
     reply.array(hash.map_or(0, Collection::len));
-    hash.into_iter().flat_map(Collection::iter).for_each(|field| reply.bulk(field.subkey));
+    let Some(hash) = hash else { return Ok(()) };
+    if !hash.is_compressed() {
+        hash.iter().for_each(|field| reply.bulk(field.subkey));
+        return Ok(());
+    }
+    hash.iter().stream(false, |field| {
+        ReadLimit::charge(field.subkey.len());
+        reply.bulk(field.subkey);
+        if ReadLimit::cuts_off() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
     Ok(())
 }
 

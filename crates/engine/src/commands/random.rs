@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::reply_budget::ReplyBudget;
 use super::{Args, CommandError, ReplyWriter, Txn};
+use crate::keyspace::compression::copies::ReadLimit;
 use crate::keyspace::{Collection, Element, Kind};
 
 /// The limit on a negative count, which the size of the collection does not bound.
@@ -77,7 +78,7 @@ pub(super) fn distinct_ranks(len: usize, count: usize, seed: u64) -> Vec<usize> 
 /// The elements at distinct, ascending ranks.
 pub(super) fn elements_at<'a>(collection: Collection<'a>, ranks: &[usize]) -> Vec<Element<'a>> {
     if prefers_lookups(collection, ranks.len()) {
-        return ranks.iter().filter_map(|&rank| collection.nth(rank)).collect();
+        return look_up(collection, ranks.iter().copied());
     }
     let mut ranked = collection.iter().enumerate();
     ranks.iter().filter_map(|&wanted| ranked.find(|&(rank, _)| rank == wanted)).map(|(_, element)| element).collect()
@@ -93,7 +94,7 @@ fn sample_with_repeats(collection: Collection<'_>, count: u64, seed: u64) -> Res
     let (count, mut rng) = (count as usize, Rng(seed));
     let ranks = (0..count).map(|_| rng.below(collection.len()));
     let elements: Vec<_> = if prefers_lookups(collection, count) {
-        ranks.filter_map(|rank| collection.nth(rank)).collect()
+        look_up(collection, ranks)
     } else {
         let all: Vec<_> = collection.iter().collect();
         ranks.filter_map(|rank| all.get(rank).copied()).collect()
@@ -103,9 +104,16 @@ fn sample_with_repeats(collection: Collection<'_>, count: u64, seed: u64) -> Res
     Ok(elements)
 }
 
+fn look_up(collection: Collection<'_>, ranks: impl Iterator<Item = usize>) -> Vec<Element<'_>> {
+    ranks.take_while(|_| !ReadLimit::cuts_off()).filter_map(|rank| collection.nth(rank)).collect()
+}
+
 /// Whether `count` lookups by rank are cheaper than one pass. Each lookup in a packed collection is a pass of its own.
+/// A pass over a compressed one would hold all of it.
 fn prefers_lookups(collection: Collection<'_>, count: usize) -> bool {
-    count <= 1 || !collection.is_packed() && count < collection.len() / LOOKUP_COST
+    count <= 1
+        || !collection.is_packed() && count < collection.len() / LOOKUP_COST
+        || collection.is_compressed() && count < collection.len()
 }
 
 /// The SplitMix64 generator.

@@ -19,15 +19,23 @@ const SEARCHED_SETS: usize = 3;
 type Operation = for<'t> fn(&'t mut Txn<'_>, &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError>;
 
 fn intersection<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError> {
-    Ok(common_members(txn.read_all(&distinct(keys), &[Kind::Set])?).collect())
+    let mut members = Vec::new();
+    if let [smallest, others @ ..] = &by_size(txn, keys)?[..] {
+        smallest.select(|member| is_in_all(member, others).then_some(()), |member, ()| members.push(member));
+    }
+    Ok(members)
 }
 
-/// The members of the smallest set that all others contain. None if a set is missing.
-fn common_members(sets: Vec<Option<Collection<'_>>>) -> impl Iterator<Item = Element<'_>> {
+/// The sets of an intersection, the smallest first. Empty if one is missing.
+fn by_size<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Collection<'t>>, CommandError> {
+    let sets = txn.read_all(&distinct(keys), &[Kind::Set])?;
     let mut sets = sets.into_iter().collect::<Option<Vec<_>>>().unwrap_or_default();
     sets.sort_by_key(|set| set.len());
-    let candidates = sets.first().copied().into_iter().flat_map(Collection::iter);
-    candidates.filter(move |member| sets[1..].iter().all(|set| set.get(member.subkey).is_some()))
+    Ok(sets)
+}
+
+fn is_in_all(member: Element<'_>, sets: &[Collection<'_>]) -> bool {
+    sets.iter().all(|set| set.contains(member.subkey))
 }
 
 fn union<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError> {
@@ -38,7 +46,7 @@ fn union<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, C
     for (index, set) in sets.iter().enumerate() {
         let searched = &sets[..index.min(SEARCHED_SETS)];
         let is_new = |member: &Element<'t>| {
-            searched.iter().all(|earlier| earlier.get(member.subkey).is_none())
+            searched.iter().all(|earlier| !earlier.contains(member.subkey))
                 && (index < SEARCHED_SETS || seen.insert(member.subkey))
         };
         members.extend(set.iter().filter(is_new));
@@ -51,10 +59,13 @@ fn difference<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t
     let subtracts_itself = keys[1..].contains(&keys[0]);
     let Some(first) = sets.next().flatten().filter(|_| !subtracts_itself) else { return Ok(Vec::new()) };
     // Listing the much smaller sets and searching the others makes each cost about the lesser of its size and the first set's.
-    let (smaller, larger): (Vec<_>, Vec<_>) = sets.flatten().partition(|set| set.len() < first.len() / 4);
+    let (smaller, larger): (Vec<_>, Vec<_>) =
+        sets.flatten().partition(|set| set.len() < first.len() / 4 && !set.is_compressed());
     let excluded: BTreeSet<_> = smaller.into_iter().flat_map(Collection::iter).map(|member| member.subkey).collect();
-    let remains = |member: &[u8]| !excluded.contains(member) && larger.iter().all(|set| set.get(member).is_none());
-    Ok(first.iter().filter(|member| remains(member.subkey)).collect())
+    let remains = |member: &[u8]| !excluded.contains(member) && larger.iter().all(|set| !set.contains(member));
+    let mut members = Vec::new();
+    first.select(|member| remains(member.subkey).then_some(()), |member, ()| members.push(member));
+    Ok(members)
 }
 
 /// The first occurrence of each key.
@@ -102,7 +113,10 @@ fn store(
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
 fn sintercard(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (keys, limit) = parse_sintercard(args)?;
-    reply.count(common_members(txn.read_all(&distinct(keys), &[Kind::Set])?).take(limit).count());
+    reply.count(match &by_size(txn, keys)?[..] {
+        [smallest, others @ ..] => smallest.count_matching(limit, |member| is_in_all(member, others)),
+        [] => 0,
+    });
     Ok(())
 }
 

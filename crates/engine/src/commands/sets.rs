@@ -126,7 +126,7 @@ fn smismember(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) ->
 
 #[inline]
 fn contains(set: Option<Collection<'_>>, member: &[u8]) -> bool {
-    set.is_some_and(|set| set.get(member).is_some())
+    set.is_some_and(|set| set.contains(member))
 }
 
 /// SMEMBERS key

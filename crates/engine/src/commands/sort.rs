@@ -4,13 +4,14 @@
 //! those keys lie in the slot of the sorted key. For other patterns, a coordinator reads the keys (`cross_range`).
 
 use std::cmp::Ordering;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use keyval_messages::chain::DataRef;
 use keyval_types::Slot;
 
 use super::{Args, Call, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
+use crate::keyspace::compression::copies::ReadLimit;
 use crate::keyspace::{Collection, Kind};
 use crate::values::list::ListMut;
 use crate::values::string::Str;
@@ -20,6 +21,9 @@ use keyval_resp as resp;
 const MAX_LOOKUPS: usize = 4_000_000;
 /// The total size of the keys and values that these lookups may touch.
 const MAX_LOOKUP_BYTES: usize = 512 << 20;
+
+/// A compressed collection is read in pages of this size. Between them, what `LIMIT` rules out is freed.
+const PAGE_BYTES: usize = 256 << 10;
 
 pub(super) const SORTED_KINDS: [Kind; 3] = [Kind::List, Kind::Set, Kind::SortedSet];
 
@@ -197,12 +201,34 @@ impl<'a> Sort<'a> {
         if self.keeps_order {
             return Ok(self.select_unsorted(collection));
         }
-        let mut weighted = Vec::with_capacity(collection.len());
-        for element in copy_elements(collection, 0..collection.len()) {
-            let value = self.by.map_or(Ok(None), |pattern| lookups.get(txn, pattern, &element))?;
-            weighted.push((self.weight(&element, value)?, element));
+        let len = collection.len();
+        let is_compressed = collection.is_compressed();
+        let needed = self.window(len).end;
+        let mut rank = 0;
+        let mut page = copy_page(collection, 0..len);
+        let mut weighted = Vec::with_capacity(page.len());
+        loop {
+            rank += page.len();
+            for element in page {
+                let value = self.by.map_or(Ok(None), |pattern| lookups.get(txn, pattern, &element))?;
+                if is_compressed {
+                    ReadLimit::charge(element.len());
+                }
+                weighted.push((self.weight(&element, value)?, element));
+            }
+            if rank == len {
+                return Ok(self.select_sorted(weighted, len));
+            }
+            if weighted.len() / 2 > needed {
+                self.move_first_to_front(&mut weighted, needed);
+                ReadLimit::refund(weighted.drain(needed..).map(|(_, element)| element.len()).sum());
+            }
+            if ReadLimit::cuts_off() {
+                return Ok(Vec::new());
+            }
+            let (_, collection) = txn.inspect(key).expect("no key expires within a command");
+            page = copy_page(collection.expect("the key has a collection"), rank..len);
         }
-        Ok(self.select_sorted(weighted))
     }
 
     /// Sorts a set that is to be stored unsorted, since a set has no order of its own.
@@ -227,15 +253,19 @@ impl<'a> Sort<'a> {
         elements
     }
 
-    fn select_sorted(&self, mut weighted: Vec<(Weight, Bytes)>) -> Vec<Bytes> {
-        let window = self.window(weighted.len());
-        let compare = |first: &(Weight, Bytes), second: &(Weight, Bytes)| compare(first, second, self.is_descending);
-        if window.end < weighted.len() {
-            weighted.select_nth_unstable_by(window.end, compare);
-            weighted.truncate(window.end);
-        }
-        weighted.sort_unstable_by(compare);
+    /// `weighted` has at least the first elements, up to the end of the window, of all `len`.
+    fn select_sorted(&self, mut weighted: Vec<(Weight, Bytes)>, len: usize) -> Vec<Bytes> {
+        let window = self.window(len);
+        self.move_first_to_front(&mut weighted, window.end);
+        weighted.truncate(window.end);
+        weighted.sort_unstable_by(|first, second| compare(first, second, self.is_descending));
         weighted.drain(window).map(|(_, element)| element).collect()
+    }
+
+    fn move_first_to_front(&self, weighted: &mut [(Weight, Bytes)], count: usize) {
+        if count < weighted.len() {
+            weighted.select_nth_unstable_by(count, |first, second| compare(first, second, self.is_descending));
+        }
     }
 
     /// `value` is what the pattern of `BY` yields for the element.
@@ -277,6 +307,26 @@ fn copy_elements(collection: Collection<'_>, ranks: Range<usize>) -> Vec<Bytes> 
         Kind::List => elements.map(|element| element.value.to_bytes()).collect(),
         _ => elements.map(|element| Bytes::copy_from_slice(element.subkey)).collect(),
     }
+}
+
+/// Like [`copy_elements`]. Of a compressed collection, it copies only the first of those elements.
+fn copy_page(collection: Collection<'_>, ranks: Range<usize>) -> Vec<Bytes> {
+    if !collection.is_compressed() {
+        return copy_elements(collection, ranks);
+    }
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    collection.range(ranks).stream(false, |element| {
+        let copy = if collection.kind() == Kind::List {
+            element.value.to_bytes()
+        } else {
+            Bytes::copy_from_slice(element.subkey)
+        };
+        bytes += size_of::<Bytes>() + copy.len();
+        page.push(copy);
+        if bytes < PAGE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    page
 }
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]`

@@ -106,6 +106,8 @@ pub struct Keyspace {
     reads: ReadSampler,
     /// Present if any value is compressed.
     compressed: Option<Box<CompressedValues>>,
+    /// Whether a `Loader` has chosen the forms of the values.
+    is_provisional: bool,
 }
 
 /// Where an entry is, or would be inserted.
@@ -152,6 +154,7 @@ impl Keyspace {
             large,
             reads: ReadSampler::default(),
             compressed: None,
+            is_provisional: false,
         }
     }
 

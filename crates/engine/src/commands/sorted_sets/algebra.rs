@@ -84,7 +84,20 @@ impl<'a> Input<'a> {
     }
 
     fn score(self, member: &[u8]) -> Option<f64> {
-        self.collection?.get(member).map(|element| self.weighted(element))
+        self.collection?.with_element(member, |element| self.weighted(element))
+    }
+
+    /// The members to which `score` gives a score.
+    fn select(self, score: impl FnMut(Element<'_>) -> Option<f64>) -> Vec<Scored<'a>> {
+        let mut members = Vec::new();
+        if let Some(collection) = self.collection {
+            collection.select(score, |element, score| members.push((element.subkey, score)));
+        }
+        members
+    }
+
+    fn is_compressed(self) -> bool {
+        self.collection.is_some_and(Collection::is_compressed)
     }
 
     fn weighted(self, element: Element<'_>) -> f64 {
@@ -193,7 +206,7 @@ impl<'a> Request<'a> {
     fn evaluate(&self) -> Vec<Scored<'a>> {
         let mut members: Vec<_> = match self.operation {
             Operation::Union => self.union(),
-            Operation::Intersection => self.intersection().collect(),
+            Operation::Intersection => self.intersection(),
             Operation::Difference => self.difference(),
         };
         // Adding zero turns -0 into 0, which `total_cmp` would tell apart.
@@ -228,21 +241,25 @@ impl<'a> Request<'a> {
         totals.into_iter().map(|(_, member, total)| (member, total)).collect()
     }
 
-    fn intersection(&self) -> impl Iterator<Item = Scored<'a>> {
-        self.inputs[0].members().filter_map(|(member, score)| {
-            let add = |total, input: &Input<'_>| Some(self.aggregate.apply(total, input.score(member)?));
-            Some((member, self.inputs[1..].iter().try_fold(zero_if_nan(score), add)?))
-        })
+    fn intersection(&self) -> Vec<Scored<'a>> {
+        self.inputs[0].select(|element| self.common_score(element))
+    }
+
+    /// The combined score of an element of the first input, if all others have its member.
+    fn common_score(&self, element: Element<'_>) -> Option<f64> {
+        let add = |total, input: &Input<'_>| Some(self.aggregate.apply(total, input.score(element.subkey)?));
+        self.inputs[1..].iter().try_fold(zero_if_nan(self.inputs[0].weighted(element)), add)
     }
 
     /// Merges the inputs that are much smaller than the first and probes the others, so that each costs in proportion to its size.
     fn difference(&self) -> Vec<Scored<'a>> {
         let first = self.inputs[0];
         let (smaller, larger): (Vec<Input<'a>>, Vec<_>) =
-            self.inputs[1..].iter().partition(|input| input.len() < first.len() / 4);
+            self.inputs[1..].iter().partition(|input| input.len() < first.len() / 4 && !input.is_compressed());
         let excluded: BTreeSet<_> = smaller.into_iter().flat_map(Input::members).map(|(member, _)| member).collect();
-        let is_kept = |member| !excluded.contains(member) && larger.iter().all(|input| input.score(member).is_none());
-        first.members().filter(|&(member, _)| is_kept(member)).collect()
+        let is_kept =
+            |member: &[u8]| !excluded.contains(member) && larger.iter().all(|input| input.score(member).is_none());
+        first.select(|element| is_kept(element.subkey).then(|| first.weighted(element)))
     }
 }
 
@@ -311,7 +328,8 @@ fn store(
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
 fn zintercard(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let request = Request::read(txn, args, Operation::Intersection, Output::Count)?;
-    reply.count(request.intersection().take(request.limit).count());
+    let is_common = |element: Element<'_>| request.common_score(element).is_some();
+    reply.count(request.inputs[0].collection.map_or(0, |first| first.count_matching(request.limit, is_common)));
     Ok(())
 }
 

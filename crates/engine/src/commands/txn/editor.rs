@@ -17,6 +17,7 @@ use super::{Txn, unless_expired};
 use crate::commands::CommandError;
 use crate::keyspace::collection::packed::{self, MAX_PACKED_ELEMENTS};
 use crate::keyspace::collection::{CollectionId, Stored, expiring};
+use crate::keyspace::compression::{copies, release_copies};
 use crate::keyspace::{Collection, Element, Elements, Kind, RankRuns};
 use crate::values::Order;
 
@@ -140,6 +141,9 @@ impl<'t, 'a> Editor<'t, 'a> {
     #[inline]
     pub fn view(&mut self) -> Collection<'_> {
         if self.state.id.is_some() {
+            if copies::are_piling_up() {
+                release_copies(self.txn.ranges.current_mut());
+            }
             self.txn.log.apply_early(&mut self.txn.ranges);
         }
         self.txn.ranges.current().view(self.state.stored())

@@ -54,6 +54,8 @@ pub struct Options {
     pub follows_redis_8: bool,
     /// A command fails if it has to hold more than this many MiB of decompressed values. Zero is no limit.
     pub max_decompressed_mib: u16,
+    /// An `EXEC` fails if its changes exceed its own length by more than this many MiB. The highest value is no limit.
+    pub max_staged_mib: u8,
 }
 
 impl Default for Options {
@@ -67,6 +69,7 @@ impl Default for Options {
             defers_writes: true,
             follows_redis_8: false,
             max_decompressed_mib: 0,
+            max_staged_mib: u8::MAX,
         }
     }
 }
@@ -189,6 +192,12 @@ impl<'a> Txn<'a> {
 
     pub(super) fn scripting(&self) -> Option<&'a Scripting> {
         self.scripting
+    }
+
+    /// The bytes of changes and of decompressed replies that an `EXEC` may hold beyond its own length.
+    /// None if only the limit of a frame applies.
+    pub(super) fn max_staged_bytes(&self) -> Option<usize> {
+        (self.options.max_staged_mib < u8::MAX).then(|| usize::from(self.options.max_staged_mib) << 20)
     }
 
     /// See [`Options::level`].

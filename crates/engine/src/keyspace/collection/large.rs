@@ -232,6 +232,21 @@ impl Large {
         }
     }
 
+    /// Lends an element, and keeps no copy of it if it is compressed.
+    pub fn with_element<T>(&self, subkey: &[u8], read: impl FnOnce(Element<'_>) -> T) -> Option<T> {
+        let read = |element: Element<'_>| (!self.is_hidden(Element { subkey, ..element })).then(|| read(element));
+        match &self.storage {
+            Storage::Records { elements, .. } => {
+                elements.with_record(position(self.kind, subkey), |it| read(it.into()))?
+            }
+            Storage::List(list) => list.with_record(position(self.kind, subkey), |it| read(it.into()))?,
+            Storage::SortedSet(members) => {
+                let score = members.transient_score(subkey)?.to_be_bytes();
+                read(Element { subkey, value: DataRef::Among(&score), expires_ms: None })
+            }
+        }
+    }
+
     /// None for a list, whose elements no command names by subkey.
     #[inline]
     pub fn prefetch<'a>(&'a self, subkey: &'a [u8]) -> Option<ElementPrefetch<'a>> {

@@ -80,6 +80,20 @@ impl Members {
         }
     }
 
+    /// The encoded score of a member, by lookups that keep no copies of compressed records.
+    pub fn transient_score(&self, member: &[u8]) -> Option<u64> {
+        let position = self.position(member);
+        let score_at = |position, is_abbreviated| {
+            let read =
+                |record: Record<'_>| (self.is_abbreviated(record) == is_abbreviated).then(|| score(record.into()));
+            self.by_hash.with_record(position, read).flatten()
+        };
+        score_at(position, false).or_else(|| {
+            let order = score_at(stored(position, true), true)?;
+            self.by_score.with_record(Position { order, key: member }, |_| order)
+        })
+    }
+
     #[inline]
     pub fn prefetch<'a>(&'a self, member: &'a [u8]) -> ElementPrefetch<'a> {
         let walk = self.by_hash.prefetch(self.position(member));

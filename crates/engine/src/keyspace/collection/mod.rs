@@ -8,7 +8,7 @@
 //!
 //! docs/internals/decisions/0017-collections-as-flat-records.md has the reasons.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use keyval_messages::chain::DataRef;
@@ -44,6 +44,7 @@ pub(super) use table::{ElementCursor, LargeTable, LeafCursor};
 pub use tree::ElementPrefetch;
 use tree::{Chunk, Record, Records};
 
+use crate::keyspace::compression::copies::{self, ReadLimit};
 pub use crate::values::Kind;
 use crate::values::Order;
 
@@ -162,6 +163,65 @@ impl<'a> Collection<'a> {
             Body::PackedWithExpiries(elements) => packed::find(elements, subkey).map(|(it, _)| expiring::field(it)),
             Body::Large(large) => large.get(subkey),
         }
+    }
+
+    /// Like [`Collection::get`], for a command that looks at many elements and keeps none.
+    #[inline]
+    pub(crate) fn with_element<T>(self, subkey: &[u8], read: impl FnOnce(Element<'_>) -> T) -> Option<T> {
+        match self.body {
+            Body::Large(large) if copies::are_piling_up() => large.with_element(subkey, read),
+            _ => self.get(subkey).map(read),
+        }
+    }
+
+    /// Whether an element has this subkey.
+    #[inline]
+    pub(crate) fn contains(self, subkey: &[u8]) -> bool {
+        self.with_element(subkey, |_| ()).is_some()
+    }
+
+    /// Whether some elements are compressed, so that borrowing them takes memory.
+    pub(crate) fn is_compressed(self) -> bool {
+        self.large().is_some_and(|large| large.compressed_sizes().stored > 0)
+    }
+
+    /// Passes the elements for which `test` has a result to `keep`, in order. The others take no memory.
+    #[inline]
+    pub(crate) fn select<T>(
+        self,
+        mut test: impl FnMut(Element<'_>) -> Option<T>,
+        mut keep: impl FnMut(Element<'a>, T),
+    ) {
+        if !self.is_compressed() {
+            for element in self.iter() {
+                if let Some(result) = test(element) {
+                    keep(element, result);
+                }
+            }
+            return;
+        }
+        let mut rank = 0;
+        self.iter().stream(false, |element| {
+            if let Some(result) = test(element) {
+                if ReadLimit::cuts_off() {
+                    return ControlFlow::Break(());
+                }
+                keep(self.nth(rank).expect("the element was just visited"), result);
+            }
+            rank += 1;
+            ControlFlow::Continue(())
+        });
+    }
+
+    /// The number of elements for which `test` holds, up to a limit above zero. They take no memory.
+    #[inline]
+    pub(crate) fn count_matching(self, limit: usize, mut test: impl FnMut(Element<'_>) -> bool) -> usize {
+        let mut count = 0;
+        self.iter().stream(false, |element| {
+            count += usize::from(test(element));
+            if count < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        count
     }
 
     /// The elements at these zero-based ranks. Ranks past the end are ignored.

@@ -3,8 +3,8 @@
 
 use std::cell::RefCell;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use keyval_types::Database;
 use zstd::zstd_safe::{CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, compress_bound};
@@ -37,6 +37,9 @@ fn decompression_context() -> DCtx<'static> {
 /// What decompresses the frames of one [`Encoder`]. It holds fragments of its database's values.
 pub struct CompressionDictionary {
     tables: DDict<'static>,
+    contents: Box<[u8]>,
+    /// Built when a write first has to compress a leaf again.
+    compression_tables: OnceLock<CDict<'static>>,
     database: Database,
     is_retired: AtomicBool,
 }
@@ -45,6 +48,12 @@ impl CompressionDictionary {
     /// Has every walk rewrite the values that use this dictionary, so that it is freed.
     pub fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    /// An encoder for this dictionary, whose own may be gone.
+    pub(in crate::keyspace) fn encoder(self: &Arc<Self>) -> Encoder {
+        let tables = self.compression_tables.get_or_init(|| CDict::create(&self.contents, LEVEL));
+        Encoder { tables: tables.clone(), dictionary: self.clone() }
     }
 
     pub(in crate::keyspace) fn decompress(&self, frame: &[u8], length: usize) -> Vec<u8> {
@@ -73,7 +82,13 @@ pub struct Encoder {
 impl Encoder {
     /// `contents` are a dictionary that zstd has trained, some typical text, or empty.
     pub fn new(database: Database, contents: &[u8]) -> Self {
-        let dictionary = CompressionDictionary { tables: DDict::create(contents), database, is_retired: false.into() };
+        let dictionary = CompressionDictionary {
+            tables: DDict::create(contents),
+            contents: contents.into(),
+            compression_tables: OnceLock::new(),
+            database,
+            is_retired: false.into(),
+        };
         Self { tables: CDict::create(contents, LEVEL), dictionary: Arc::new(dictionary) }
     }
 

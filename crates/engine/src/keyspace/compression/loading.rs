@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use keyval_types::Database;
 
-use super::{Compressor, Encoder, Goal, TrainingSample, release_copies, uncompressed_bytes};
+use super::{
+    Compressor, Encoder, Goal, TrainingSample, allow_expansion, release_copies, take_copied_bytes, uncompressed_bytes,
+};
 use crate::keyspace::Keyspace;
 
 /// A range that is still loading is compressed when it has grown by this much, and by one part in so many.
@@ -13,16 +15,16 @@ const GROWTH_DIVISOR: usize = 8;
 
 /// A smaller range is too little to train on.
 const MIN_SAMPLED_BYTES: usize = 16 << 10;
-/// A range that is this many times as large as any before gets a training of its own. It may hold a
-/// key group with other values.
-const RETRAINING_FACTOR: usize = 4;
+
+/// A database keeps this many encoders, for ranges with different kinds of values.
+const MAX_ENCODERS: usize = 4;
+/// A range whose sample shrinks by this factor more or less than expected gets a training of its own.
+const UNEXPECTED_FACTOR: f64 = 1.2;
 
 /// Compresses one range after the other, with dictionaries of its own. Its calls may take long.
 #[derive(Debug, Default)]
 pub struct Loader {
-    encoders: BTreeMap<Database, Encoder>,
-    /// The size of the range on which each database was trained last.
-    trained_bytes: BTreeMap<Database, usize>,
+    databases: BTreeMap<Database, Encoders>,
     /// What the last walk has left uncompressed in the range that is loading.
     left_bytes: usize,
 }
@@ -32,6 +34,8 @@ impl Loader {
     pub fn advance(&mut self, database: Database, keyspace: &mut Keyspace) {
         // A write to a sorted set reads other leaves.
         release_copies(keyspace);
+        take_copied_bytes(0);
+        allow_expansion(MIN_GROWTH_BYTES);
         if uncompressed_bytes(keyspace) > self.left_bytes + MIN_GROWTH_BYTES.max(keyspace.bytes() / GROWTH_DIVISOR) {
             self.finish(database, keyspace);
             self.left_bytes = uncompressed_bytes(keyspace);
@@ -40,15 +44,62 @@ impl Loader {
 
     /// Called when the range is complete.
     pub fn finish(&mut self, database: Database, keyspace: &mut Keyspace) {
-        let trained_bytes = self.trained_bytes.entry(database).or_default();
-        if keyspace.data_bytes() >= MIN_SAMPLED_BYTES.max(*trained_bytes * RETRAINING_FACTOR) {
-            *trained_bytes = keyspace.data_bytes();
-            let trained = TrainingSample::draw(database, &[keyspace], 0).train(self.encoders.get(&database));
-            self.encoders.extend(trained.encoder.map(|encoder| (database, encoder)));
+        let encoders = self.databases.entry(database).or_default();
+        if encoders.wants_sample(keyspace.data_bytes()) {
+            encoders.adapt_to(&TrainingSample::draw(database, &[keyspace], 0));
         }
-        if let Some(encoder) = self.encoders.get(&database) {
+        if let Some((encoder, _)) = encoders.known.last() {
             Compressor::run(Goal::AllButHot, encoder, keyspace);
         }
+        keyspace.is_provisional = true;
         self.left_bytes = 0;
+    }
+}
+
+/// The encoders of one database.
+#[derive(Debug, Default)]
+struct Encoders {
+    /// Each with the part that it left of its sample when it was last trained or confirmed. The last
+    /// one suits the latest range.
+    known: Vec<(Encoder, f64)>,
+    /// How many ranges, or parts of one, were large enough for a sample.
+    ranges: usize,
+    /// The size of the range that was sampled last.
+    sampled_bytes: usize,
+}
+
+impl Encoders {
+    /// Whether to sample the next range. Ranges have about the same size unless they hold different
+    /// kinds of values, and a sample of each small one would take longer than loading it.
+    fn wants_sample(&mut self, bytes: usize) -> bool {
+        if bytes < MIN_SAMPLED_BYTES {
+            return false;
+        }
+        self.ranges += 1;
+        let is_unusual = bytes.max(self.sampled_bytes) > 2 * bytes.min(self.sampled_bytes);
+        let wants = is_unusual || bytes >= MIN_GROWTH_BYTES || self.ranges.is_power_of_two();
+        if wants {
+            self.sampled_bytes = bytes;
+        }
+        wants
+    }
+
+    fn adapt_to(&mut self, sample: &TrainingSample) {
+        let sizes = self.known.iter().map(|(encoder, _)| sample.relative_size(encoder));
+        let best = sizes.enumerate().min_by(|(_, one), (_, other)| one.total_cmp(other));
+        if let Some((index, size)) = best {
+            self.known[index..].rotate_left(1);
+            let (_, expected) = self.known.last_mut().expect("the best encoder is last");
+            let is_as_expected = size.max(*expected) < size.min(*expected) * UNEXPECTED_FACTOR;
+            if is_as_expected && !self.ranges.is_power_of_two() {
+                return;
+            }
+            *expected = size;
+        }
+        if let Some(encoder) = sample.train(self.known.last().map(|(encoder, _)| encoder)).encoder {
+            let size = sample.relative_size(&encoder);
+            self.known.push((encoder, size));
+            self.known.drain(..self.known.len().saturating_sub(MAX_ENCODERS));
+        }
     }
 }

@@ -5,7 +5,8 @@
 //! leaf (`collection::tree`). Both use a compression dictionary (`codec`), which is trained on a
 //! sample of the database (`training`).
 //!
-//! - Only a [`Compressor`] compresses, in bounded steps (`walk`). A write stores its value plain.
+//! - A [`Compressor`] compresses in bounded steps (`walk`). A write stores its value plain, and also its
+//!   leaf, as far as the budget for plain bytes allows (`copies`).
 //! - A read never changes the stored form. It borrows from a plain copy (`copies`), which stays until
 //!   the keyspace's owner calls [`release_copies`].
 //! - Every frame is decompressed and compared once, before its plain bytes are dropped.
@@ -19,7 +20,7 @@ mod values;
 mod walk;
 
 pub use codec::{CompressionDictionary, Encoder};
-pub use copies::take_copied_bytes;
+pub use copies::{allow_expansion, copied_bytes, take_copied_bytes};
 pub use loading::Loader;
 pub use training::{MIN_TRAINED_BYTES, Trained, TrainingSample};
 pub(crate) use values::SavedValue;
@@ -77,6 +78,17 @@ impl std::ops::SubAssign for Sizes {
 /// The memory of everything in a keyspace that is not compressed.
 pub fn uncompressed_bytes(keyspace: &Keyspace) -> usize {
     keyspace.bytes() + keyspace.orphan_bytes() - Sizes::of(keyspace).stored
+}
+
+/// The memory that a keyspace has from a [`Loader`] in compressed form, until [`finish_retry`]. A loader
+/// knows few ranges, so a dictionary of the whole database may do much better.
+pub fn provisional_bytes(keyspace: &Keyspace) -> Option<usize> {
+    keyspace.is_provisional.then(|| Sizes::of(keyspace).stored)
+}
+
+/// Records that a walk has tried all values of a keyspace again.
+pub fn finish_retry(keyspace: &mut Keyspace) {
+    keyspace.is_provisional = false;
 }
 
 /// Frees the plain copies that reads have made.

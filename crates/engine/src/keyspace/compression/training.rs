@@ -16,6 +16,8 @@ pub const MIN_TRAINED_BYTES: usize = 256 << 10;
 const MAX_DRAWS: u64 = 1_500;
 /// Drawing stops once the values have this many bytes together, which bounds its time.
 const MAX_DRAWN_BYTES: usize = 2 << 20;
+/// It also stops at this many times the size of the data, since further draws would find nothing new.
+const MAX_REDRAWS: usize = 4;
 /// Only the start of a longer value is kept.
 const MAX_EXCERPT_BYTES: usize = 16 << 10;
 /// A draw chooses by size among this many neighbouring keys or collections.
@@ -61,7 +63,7 @@ impl TrainingSample {
         let mut draws = 0;
         let mut found = 0;
         let mut bytes = 0;
-        while total > 0 && draws < MAX_DRAWS && bytes < MAX_DRAWN_BYTES {
+        while total > 0 && draws < MAX_DRAWS && bytes < MAX_DRAWN_BYTES.min(total * MAX_REDRAWS) {
             draws += 1;
             let random = XxHash3_64::oneshot_with_seed(seed, &draws.to_le_bytes());
             let offset = random as usize % total;
@@ -80,6 +82,12 @@ impl TrainingSample {
             excerpts.insert(XxHash3_64::oneshot(&value), value);
         }
         Self { database, excerpts, eligible: f64::from(found) / draws.max(1) as f64 }
+    }
+
+    /// The part of the held-out excerpts that an encoder leaves.
+    pub(super) fn relative_size(&self, encoder: &Encoder) -> f64 {
+        let held_out = self.excerpts.values().take(self.excerpts.len().div_ceil(HELD_OUT));
+        relative_size(encoder, &held_out.map(Vec::as_slice).collect::<Vec<_>>())
     }
 
     /// Takes about a tenth of a second, so a worker leaves it to another thread.

@@ -117,6 +117,8 @@ pub struct StoreContext {
     pub(crate) encoders: Encoders,
     /// See [`Options::max_decompressed_mib`].
     pub(crate) max_decompressed_mib: u16,
+    /// See [`Options::max_staged_mib`].
+    pub(crate) max_staged_mib: u8,
     /// What commands have recently waited for.
     pub(crate) delays: Delays,
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
@@ -183,6 +185,7 @@ impl StoreContext {
             flushed: Flushed::default(),
             encoders: Encoders::default(),
             max_decompressed_mib: 0,
+            max_staged_mib: u8::MAX,
             delays: Delays::default(),
             change_log: Some(Box::default()),
             entry_buffer: Vec::new(),
@@ -259,6 +262,7 @@ impl StoreContext {
             defers_writes: true,
             follows_redis_8: self.mesh.follows_redis_8(),
             max_decompressed_mib: self.max_decompressed_mib,
+            max_staged_mib: self.max_staged_mib,
         }
     }
 }

@@ -28,6 +28,8 @@ pub(crate) struct RangeData {
     pub(super) keyspace: Keyspace,
     /// The range's part in the store's memory use. Only writes use this field and those after it.
     pub(super) memory: Usage,
+    /// The memory of the elements without a key, when the range was last charged to a limit.
+    pub(super) orphan_bytes: usize,
     /// When the keys last changed, for reads across ranges.
     pub(super) times: RangeTimes,
     /// When the store's timer for this range fires: at the range's next deadline, or earlier.
@@ -50,6 +52,7 @@ impl RangeData {
             is_lent: false,
             keyspace,
             memory: Usage::default(),
+            orphan_bytes: 0,
             times: RangeTimes::default(),
             alarm: None,
             expiry_turn: None,

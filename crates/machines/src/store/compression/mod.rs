@@ -16,7 +16,7 @@ pub mod testing;
 use std::time::Duration;
 
 use keyval_engine::keyspace::compression::{
-    Encoder, Sizes, Trained, TrainingSample, release_copies, take_copied_bytes,
+    Encoder, Sizes, Trained, TrainingSample, allow_expansion, release_copies, take_copied_bytes,
 };
 use keyval_types::{CompressionMode, Instant};
 
@@ -85,8 +85,8 @@ impl Training {
     }
 }
 
-/// Sets `memory.compress`, and the most bytes that one command may decompress. Call it before the store
-/// adopts a dictionary, which may also change the limits.
+/// Sets `memory.compress`, and the most bytes that one command may decompress. A transaction may stage
+/// half of that. Call it before the store adopts a dictionary, which may also change the limits.
 pub fn configure(store: &mut Store, mode: CompressionMode, read_limit: usize) {
     let compression = &mut store.compression;
     if std::mem::replace(&mut compression.mode, mode) != mode {
@@ -94,6 +94,7 @@ pub fn configure(store: &mut Store, mode: CompressionMode, read_limit: usize) {
     }
     compression.read_limit_mib = u16::try_from(read_limit.div_ceil(1 << 20)).unwrap_or(0);
     compression.next_survey_growth = 0;
+    store.shared.max_staged_mib = u8::try_from(read_limit.div_ceil(2 << 20)).unwrap_or(u8::MAX);
 }
 
 /// Does one bounded step of the walk. Returns the pause before the next, or None if the caller need only
@@ -198,6 +199,7 @@ impl Store {
         shared.memory.set_compressing(survey.is_compressing(), survey.lagging_limits());
         survey.empty_databases().for_each(|database| shared.encoders.retire(database));
         shared.max_decompressed_mib = if survey.needs_walk() { compression.read_limit_mib } else { 0 };
+        allow_expansion(survey.expansion_bytes());
         compression.surveyed_at = now;
         compression.surveyed_growth = shared.memory.grown();
         compression.next_survey_growth = shared.memory.grown().saturating_add(survey.tolerated_growth() as u64);

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use keyval_control::memory_rules::Scope;
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::keyspace::compression::{Compressor, Cursor, Encoder, Goal, Sizes, uncompressed_bytes};
+use keyval_engine::keyspace::compression::{
+    Compressor, Cursor, Encoder, Goal, Sizes, finish_retry, provisional_bytes, uncompressed_bytes,
+};
 use keyval_types::{Instant, RangeId};
 
 use super::is_walked;
@@ -23,6 +25,11 @@ const REST_FACTOR: u32 = 8;
 /// Most rounds look only at what was written. After this pause and a multiple of its own time, a full
 /// round also finds the compressed keys that are hot, or whose dictionary is retired.
 const FULL_ROUND_PAUSE: Duration = Duration::from_secs(10);
+
+/// The values of loaded ranges are tried again before anything is evicted, and writes may wait for that.
+/// If it frees too little, a large node goes on at leisure after about two seconds of work.
+const MAX_FRUITLESS_RETRY_WORK: usize = 256 << 20;
+const RETRY_WORK_PER_FREED_BYTE: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Visited {
@@ -43,6 +50,8 @@ pub(super) struct Pass {
     /// The bytes of the hot keys that this round has left plain.
     hot_bytes: BTreeMap<Scope, usize>,
     changed_bytes: usize,
+    /// The work on loaded ranges that has not paid for itself.
+    fruitless_retry_work: usize,
     began: Option<Instant>,
     rests_until: Instant,
     next_full_round: Instant,
@@ -56,9 +65,14 @@ impl Pass {
     /// About how many bytes of a range the walk has yet to try.
     pub fn pending(&mut self, range: RangeId, keyspace: &Keyspace) -> usize {
         let bytes = uncompressed_bytes(keyspace);
+        let provisional = provisional_bytes(keyspace).filter(|_| self.are_retries_worth_waiting_for());
         let left = self.left_bytes(range);
         *left = bytes.min(*left);
-        bytes - *left
+        provisional.map_or(bytes - *left, |compressed| bytes + compressed)
+    }
+
+    fn are_retries_worth_waiting_for(&self) -> bool {
+        self.fruitless_retry_work < MAX_FRUITLESS_RETRY_WORK
     }
 
     pub fn left_bytes(&mut self, range: RangeId) -> &mut usize {
@@ -123,6 +137,10 @@ impl Pass {
             None => return true,
         };
         let before = uncompressed_bytes(keyspace);
+        let bytes_before = keyspace.bytes();
+        let spent_before = self.compressor.spent;
+        let may_retry = goal == Goal::Idle || goal != Goal::Nothing && self.are_retries_worth_waiting_for();
+        let is_provisional = may_retry && provisional_bytes(keyspace).is_some();
         let visited = &mut self.visited[usize::from(range.0)];
         let generation = known.map_or(0, |known| known.generation);
         let (cursor, result) =
@@ -133,15 +151,20 @@ impl Pass {
         compressor.goal = goal;
         compressor.hot_bytes = hot_bytes;
         compressor.deferred_bytes = 0;
-        compressor.retries = goal == Goal::Idle && generation != visited.generation;
+        compressor.retries = is_provisional || goal == Goal::Idle && generation != visited.generation;
         let is_full_round = compressor.retries || self.began >= Some(self.next_full_round);
-        compressor.skips_settled = goal == Goal::AllButHot || goal == Goal::Idle && !is_full_round;
+        compressor.skips_settled = goal == Goal::AllButHot && !is_provisional || goal == Goal::Idle && !is_full_round;
         if !compressor.retries {
             result.generation = visited.generation;
         }
         let is_done = compressor.step(encoder, keyspace, cursor);
         let after = uncompressed_bytes(keyspace);
         *spent_hot_bytes += hot_bytes - compressor.hot_bytes;
+        if is_provisional {
+            let earned = bytes_before.saturating_sub(keyspace.bytes()) * RETRY_WORK_PER_FREED_BYTE;
+            let work = self.fruitless_retry_work + (compressor.spent - spent_before);
+            self.fruitless_retry_work = work.saturating_sub(earned);
+        }
         self.changed_bytes += before.abs_diff(after);
         result.left_bytes = match goal {
             Goal::Nothing => 0,
@@ -149,6 +172,9 @@ impl Pass {
         };
         if is_done {
             *visited = *result;
+            if is_provisional {
+                finish_retry(keyspace);
+            }
         }
         is_done
     }

@@ -205,6 +205,15 @@ impl Survey {
         self.shares_of(range, shared).map(|share| bytes(share) as usize).min().unwrap_or(0)
     }
 
+    /// By how many bytes writes may grow the data through making leaves plain, until the next survey.
+    pub fn expansion_bytes(&self) -> usize {
+        let bytes = |share: &Share| {
+            let slack = if share.is_lagging() { 0.0 } else { share.limit * URGENT_LIMIT_PART };
+            (share.headroom() / 2.0).max(slack) as usize
+        };
+        self.all_shares().map(bytes).min().unwrap_or(usize::MAX)
+    }
+
     pub fn urgency(&self) -> Urgency {
         if self.shares.iter().any(|share| share.is_lagging() && share.used >= share.limit) {
             Urgency::WritesWait

@@ -1,7 +1,9 @@
 //! Compresses far more than a node would, for the tests that show that no client or replica can tell.
 
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::keyspace::compression::{Compressor, Cursor, Encoder, Goal, Trained, uncompressed_bytes};
+use keyval_engine::keyspace::compression::{
+    Compressor, Cursor, Encoder, Goal, Trained, allow_expansion, uncompressed_bytes,
+};
 use keyval_types::{Instant, RangeId};
 
 use super::pass::rewrite;
@@ -16,6 +18,7 @@ pub fn compress_every_write(store: &mut Store) {
 
 pub(super) fn compress_written_ranges(store: &mut Store) {
     let Store { compression, replicas, shared, .. } = store;
+    allow_expansion(0);
     let mut written = Vec::new();
     for range in replicas.ranges() {
         if uncompressed_bytes(range.keyspace()) != *compression.pass.left_bytes(range.id()) {
@@ -36,6 +39,8 @@ pub fn compress_at_random(store: &mut Store, now: Instant, random: u64) -> Optio
     let [range, goal, budget, renewal, retries, ..] = random.to_le_bytes().map(usize::from);
     let ranges: Vec<RangeId> = store.ranges().filter(|range| store.keys(*range) > 0).collect();
     let range = ranges[range.checked_rem(ranges.len())?];
+    // What an earlier run has left on this thread must not matter.
+    allow_expansion(usize::MAX);
     // Under a limit the data may only shrink.
     let may_grow = store.shared.memory.policies().limits().is_empty();
     let mut compressor = Compressor::default();

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use keyval_messages::chain::DataRef;
 
 use super::inner::{Inner, Node};
+use super::lookups::RecentLeaf;
 use super::{LeafNode, NewRecord, Position, Records, Tree, child_by_rank, prefix};
 use crate::keyspace::collection::varint;
-use crate::keyspace::compression::copies::Copies;
+use crate::keyspace::compression::copies::{self, Copies};
 use crate::keyspace::compression::{
     CompressionDictionary, Compressor, Encoder, Goal, MAX_VALUE_BYTES, Sizes, Treatment,
 };
@@ -21,6 +22,9 @@ use crate::keyspace::page::capacity;
 /// A compressed leaf ends with the record that reaches this many bytes of keys and values. A leaf without
 /// long values has fewer.
 const CUT_BYTES: usize = 10 << 10;
+
+/// A leaf up to this size is not cut. Otherwise each insertion would leave a tiny leaf behind.
+const MAX_UNCUT_BYTES: usize = 12 << 10;
 
 /// Smaller records are mostly numbers and hashes. They gain little, and are slow to restore.
 const MIN_RECORD_BYTES: usize = 48;
@@ -41,14 +45,17 @@ pub(super) struct CompressedLeaf {
     pub len: usize,
     encoded_bytes: usize,
     /// The memory of the plain leaf.
-    plain_memory: usize,
+    pub plain_memory: usize,
 }
 
 /// What a tree has while any of its leaves is compressed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CompressedLeaves<L> {
     sizes: Sizes,
-    copies: Copies<L>,
+    pub copies: Copies<L>,
+    pub recent: RecentLeaf<L>,
+    /// The order and key of the last write that has expanded a leaf beyond the budget.
+    written: Option<(u64, Box<[u8]>)>,
 }
 
 impl CompressedLeaf {
@@ -60,7 +67,7 @@ impl CompressedLeaf {
         self.dictionary.decompress(&self.frame, self.encoded_bytes)
     }
 
-    fn to_plain<L: LeafNode>(&self) -> L {
+    pub fn to_plain<L: LeafNode>(&self) -> L {
         let encoded = self.encoded();
         let mut rest = &encoded[..];
         let mut leaf = L::default();
@@ -76,7 +83,8 @@ fn encode<L: LeafNode>(leaf: &L) -> (Vec<u8>, usize) {
     let mut encoded = Vec::new();
     let mut bytes = 0;
     let mut count = 0;
-    while count < leaf.len() && bytes < CUT_BYTES {
+    let cut_bytes = cut_bytes(leaf);
+    while count < leaf.len() && bytes < cut_bytes {
         let fits = leaf.with_record(count, |NewRecord { position: Position { order, key }, value, expires_ms }| {
             let value = value.slice();
             if key.len() + value.len() > MAX_VALUE_BYTES {
@@ -98,6 +106,18 @@ fn encode<L: LeafNode>(leaf: &L) -> (Vec<u8>, usize) {
         count += 1;
     }
     (encoded, count)
+}
+
+/// After how many bytes of keys and values a leaf is cut, so that the rest is not much smaller.
+fn cut_bytes<L: LeafNode>(leaf: &L) -> usize {
+    let mut bytes = 0;
+    for slot in 0..leaf.len() {
+        bytes += leaf.with_record(slot, |record| record.position.key.len() + record.value.slice().len());
+        if bytes >= 2 * CUT_BYTES {
+            return CUT_BYTES;
+        }
+    }
+    if bytes > MAX_UNCUT_BYTES { bytes / 2 } else { usize::MAX }
 }
 
 fn decode<'a>(encoded: &mut &'a [u8]) -> Option<NewRecord<'a>> {
@@ -186,26 +206,21 @@ impl<L: LeafNode> Tree<L> {
     pub fn release_copies(&mut self) {
         if let Some(leaves) = &mut self.compressed {
             leaves.copies.release();
+            leaves.recent = RecentLeaf::default();
         }
-    }
-
-    /// The plain form of a node that is a leaf.
-    #[inline(always)]
-    pub(super) fn plain<'a>(&'a self, node: &'a Node<L>) -> &'a L {
-        if let Node::Leaf(leaf) = node { leaf } else { self.copy_of(node) }
-    }
-
-    #[cold]
-    fn copy_of(&self, node: &Node<L>) -> &L {
-        let (Node::Compressed(leaf), Some(leaves)) = (node, &self.compressed) else {
-            unreachable!("a tree counts its compressed leaves")
-        };
-        leaves.copies.get_or_make(&leaf.frame, leaf.plain_memory, || leaf.to_plain())
     }
 
     /// Makes the leaf that covers a position plain, before it is written.
     #[cold]
     pub(super) fn expand_leaf(&mut self, position: Position<'_>) {
+        let Node::Compressed(leaf) = self.leaf_at(position).0 else { return };
+        if !copies::take_expansion(leaf.sizes().saved()) {
+            let encoder = leaf.dictionary.encoder();
+            let leaves = self.compressed.as_mut().expect("a tree counts its compressed leaves");
+            if let Some((order, key)) = leaves.written.replace((position.order, position.key.into())) {
+                self.compress_around(Position { order, key: &key }, &encoder);
+            }
+        }
         let mut node = &mut self.root;
         while let Node::Inner(inner) = node {
             let child = inner.child_of(position);
@@ -216,6 +231,29 @@ impl<L: LeafNode> Tree<L> {
         *node = Node::Leaf(leaf.to_plain());
         self.memory = self.memory + node.memory() - sizes.stored;
         self.recount(sizes, Sizes::default());
+    }
+
+    /// Compresses the leaf that covers a position, and its neighbours, into which it may have split.
+    fn compress_around(&mut self, position: Position<'_>, encoder: &Encoder) {
+        let (leaf, start) = self.leaf_at(position);
+        let end = start + leaf.len();
+        let mut compressor = Compressor::default();
+        let mut next = Some(start.saturating_sub(1));
+        while let Some(rank) = next.filter(|rank| *rank <= end) {
+            next = self.rewrite_leaf(rank, Treatment::Compress, &mut compressor, encoder);
+        }
+    }
+
+    /// The leaf that covers a position, and the rank of its first record.
+    pub(super) fn leaf_at(&self, position: Position<'_>) -> (&Node<L>, usize) {
+        let mut node = &self.root;
+        let mut start = 0;
+        while let Node::Inner(inner) = node {
+            let child = inner.child_of(position);
+            start += inner.counts[..child].iter().sum::<usize>();
+            node = &inner.children[child];
+        }
+        (node, start)
     }
 
     /// Treats the leaf that has this rank. Returns the rank after that leaf, unless it is the last.

@@ -22,6 +22,7 @@ mod compressed;
 mod deque;
 mod inner;
 mod leaf;
+mod lookups;
 mod prefetch;
 mod runs;
 #[cfg(test)]
@@ -166,7 +167,7 @@ impl Tree {
                     next_leaf_order = inner.orders.get(child).copied().or(next_leaf_order);
                     node = &inner.children[child];
                 }
-                leaf => break self.plain(leaf),
+                leaf => break self.plain_part(leaf, |leaf| slots_with_order(leaf, order)).0,
             }
         };
         let (first, mut seen, mut later) = (leaf.first_slot_from(order), 0, None);
@@ -181,6 +182,10 @@ impl Tree {
             later.get_or_insert_with(rest).next().filter(|record| record.position().order == order)
         })
     }
+}
+
+fn slots_with_order(leaf: &Leaf, order: u64) -> Range<usize> {
+    leaf.first_slot_from(order)..leaf.partition_point(|position| position.order <= order)
 }
 
 impl<L: LeafNode> Tree<L> {
@@ -201,7 +206,7 @@ impl<L: LeafNode> Tree<L> {
         while let Node::Inner(inner) = node {
             node = &inner.children[inner.child_of(position)];
         }
-        let leaf = self.plain(node);
+        let (leaf, _) = self.plain_part(node, move |leaf| leaf.find(position).map_or(0..0, |slot| slot..slot + 1));
         leaf.find(position).ok().map(|slot| leaf.record(slot))
     }
 
@@ -237,7 +242,7 @@ impl<L: LeafNode> Tree<L> {
             rank += inner.counts[..child].iter().sum::<usize>();
             node = &inner.children[child];
         }
-        rank + self.plain(node).partition_point(is_before)
+        rank + self.with_plain(node, |leaf| leaf.partition_point(is_before))
     }
 
     /// The records at these zero-based ranks. Ranks past the end are ignored.
@@ -436,13 +441,26 @@ impl<'a, L: LeafNode> Records<'a, L> {
 
     fn enter_window(&mut self, rank: usize) -> (&'a L, Window) {
         let (node, window) = self.locate(rank);
-        if let Node::Compressed(_) = node {
-            self.compressed_leaves += 1;
-            if self.compressed_leaves >= MIN_CUT_LEAVES && ReadLimit::cuts_off() {
-                self.ranks = 0..0;
-            }
+        let entered = match node {
+            Node::Leaf(leaf) => (leaf, window),
+            _ => self.enter_compressed(node, window, rank),
+        };
+        *self.window.insert(entered)
+    }
+
+    #[cold]
+    fn enter_compressed(&mut self, node: &'a Node<L>, window: Window, rank: usize) -> (&'a L, Window) {
+        self.compressed_leaves += 1;
+        if self.compressed_leaves >= MIN_CUT_LEAVES && ReadLimit::cuts_off() {
+            self.ranks = 0..0;
         }
-        *self.window.insert((self.tree.plain(node), window))
+        if self.ranks != (rank..rank + 1) {
+            return (self.tree.plain(node), window);
+        }
+        // Only a lookup by rank enters a window before it has taken the rank.
+        let slot = window.slot_of(rank);
+        let (leaf, first_slot) = self.tree.plain_part(node, |_| slot..slot + 1);
+        (leaf, Window { first_rank: rank, first_slot: (slot - first_slot) as u32, len: 1 })
     }
 
     #[inline]

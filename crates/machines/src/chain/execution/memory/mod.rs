@@ -39,7 +39,7 @@ const ROOM_LEVEL: u16 = 980;
 pub(crate) struct Memory {
     /// Bytes of keys and values, with the pages that hold them.
     held: usize,
-    /// The sum of all increases of `held`.
+    /// The sum of all increases of `held`, and under a limit also of the elements without a key.
     grown: u64,
     /// Whether the store compresses values.
     is_compressing: bool,
@@ -339,6 +339,9 @@ impl RangeData {
     #[inline(never)]
     fn charge_memory(&mut self, replication: &Replication, before: Usage, shared: &mut StoreContext) {
         let memory = &mut shared.memory;
+        // A value that a transaction stages has no key yet, but compression must keep up with it.
+        let orphan_bytes = self.keyspace.orphan_bytes();
+        memory.grown += orphan_bytes.saturating_sub(std::mem::replace(&mut self.orphan_bytes, orphan_bytes)) as u64;
         self.memory.has_candidates = replication.serves() && memory.policies.has_candidates(self.id, &self.keyspace);
         memory.charge(self.id, before, self.memory);
     }
