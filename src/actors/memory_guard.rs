@@ -15,7 +15,9 @@ use std::{io, thread};
 
 use keyval_control::compatibility::Compatibility;
 use keyval_os::allocator::{self, Usage};
+use keyval_os::cgroup;
 
+use crate::actors::plain_size::Recorder;
 use crate::actors::state::node::Node;
 use crate::actors::state::resident::Verdict;
 
@@ -67,17 +69,38 @@ struct Guard {
     is_repeat: bool,
 }
 
-pub fn spawn(node: Arc<Node>) -> io::Result<()> {
-    thread::Builder::new().name("memory-guard".into()).spawn(move || run(&node)).map(drop)
+pub fn spawn(node: Arc<Node>, cgroup: Option<cgroup::Watch>) -> io::Result<()> {
+    thread::Builder::new().name("memory-guard".into()).spawn(move || run(&node, cgroup)).map(drop)
 }
 
-fn run(node: &Node) -> ! {
+/// Follows the container's limit, which Kubernetes and systemd can change while the node runs.
+fn follow_container(node: &Node, cgroup: &mut cgroup::Watch) {
+    let Some(limit) = cgroup.poll() else { return };
+    if !node.settings.follow_container(limit, cgroup.nodes) {
+        return;
+    }
+    node.clients.buffers.queries.set_limit(node.settings.client.memory_limit);
+    let derived = node.settings.derived_limits().map(|derived| format!("; {derived}"));
+    tracing::info!("the container's memory limit has changed{}", derived.unwrap_or_default());
+    if let Some(warning) = node.effective_settings().memory_warning() {
+        tracing::warn!("{}; {}", warning.what, warning.advice);
+    }
+}
+
+fn run(node: &Node, mut cgroup: Option<cgroup::Watch>) -> ! {
     let state = &node.resident;
     state.guard.get_or_init(thread::current);
     let mut guard = Guard::default();
-    let share = node.settings.container_share();
-    let interval = if share.is_some() { INTERVAL_IN_CONTAINER } else { INTERVAL };
+    let mut plain_size = Recorder::new(&node.settings.node.data_dir);
+    let mut next_file_access = node.now().instant;
     loop {
+        if node.now().instant >= next_file_access {
+            next_file_access = node.now().instant + INTERVAL;
+            cgroup.iter_mut().for_each(|cgroup| follow_container(node, cgroup));
+            plain_size.update(node);
+        }
+        let share = node.settings.container_share();
+        let interval = if share.is_some() { INTERVAL_IN_CONTAINER } else { INTERVAL };
         let compatibility = node.published().map(|published| Compatibility::of(&published.dictionary));
         guard.container_limit = share.filter(|_| compatibility >= Some(Compatibility::V0_6));
         let is_purge_requested = state.take_purge_request();

@@ -41,6 +41,7 @@ pub(crate) mod control;
 mod drained;
 mod memory_guard;
 mod peer;
+mod plain_size;
 mod preflight;
 mod process;
 mod rejoin;

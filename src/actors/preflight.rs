@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use keyval_messages::ownership::Role;
-use keyval_settings::{AllSettings, Settings};
+use keyval_settings::AllSettings;
 use keyval_storage::journal::{self, Journal};
 use keyval_types::FeatureLevel;
 
@@ -16,6 +16,7 @@ use crate::actors::archive::directory;
 use crate::actors::client::acl_actions;
 use crate::actors::control::recovery;
 use crate::actors::drained;
+use crate::actors::plain_size;
 use crate::actors::rejoin;
 use crate::actors::supervisor::WITNESS_CANNOT_FOUND;
 use crate::io::sockets;
@@ -69,7 +70,7 @@ fn allow_in_use(key: &str, address: impl Display, checked: io::Result<()>, is_ru
 }
 
 /// Adjusts the settings of a node that is rejoining, and checks them against what the journal holds. Writes nothing.
-pub fn reconcile(settings: &mut Settings, journal: &Journal) -> Result<(), String> {
+pub fn reconcile(settings: &mut AllSettings, journal: &Journal) -> Result<(), String> {
     if journal.mesh().is_none() {
         rejoin::adjust_settings(settings)?;
         if settings.node.role == Role::Witness && settings.mesh.join.is_empty() {
@@ -79,6 +80,7 @@ pub fn reconcile(settings: &mut Settings, journal: &Journal) -> Result<(), Strin
     let dictionary = recovery::committed_dictionary(&journal.recover().map_err(|error| error.to_string())?)?;
     if let Some(dictionary) = &dictionary {
         check_feature_level(dictionary.feature_level())?;
+        plain_size::check(settings, dictionary)?;
     }
     if settings.announces_only_loopback() && settings.has_remote_peers(&recovery::peer_addresses(journal)?) {
         // With a loopback address on the roster, the peers would drop their connections and dial themselves.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use actix::System;
-use keyval_os::allocator;
+use keyval_os::{allocator, cgroup};
 use keyval_settings::{AllSettings, Settings};
 use keyval_storage::journal::{self, Journal};
 
@@ -27,10 +27,11 @@ use crate::io::{privacy, sockets};
 
 /// Runs a node until it is stopped or fails. A setting that has no field in [`Settings`] has its default.
 pub fn run(settings: Settings) -> ExitCode {
-    run_with_all(settings.into())
+    run_with_all(settings.into(), None)
 }
 
-pub(crate) fn run_with_all(mut settings: AllSettings) -> ExitCode {
+/// With a `cgroup`, the node follows changes of its memory limit.
+pub(crate) fn run_with_all(mut settings: AllSettings, cgroup: Option<cgroup::Watch>) -> ExitCode {
     privacy::create_files_privately();
     if let Some(exit_code) = stay_away_if_drained(&settings) {
         return exit_code;
@@ -51,7 +52,7 @@ pub(crate) fn run_with_all(mut settings: AllSettings) -> ExitCode {
     let system = System::new();
     let socket_file = resources.listeners.socket.as_ref().map(|socket| socket.file.clone());
     let node = system.block_on(async { Supervisor::launch(resources) });
-    memory_guard::spawn(node.clone()).expect("a thread can be spawned at startup");
+    memory_guard::spawn(node.clone(), cgroup).expect("a thread can be spawned at startup");
     let exit = system.run_with_code().map(Exit::from_code);
     // The process may end before the worker that listens has dropped anything.
     drop(socket_file);

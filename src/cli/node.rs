@@ -101,7 +101,7 @@ fn start(arguments: &Arguments, settings: AllSettings) -> Result<ExitCode, Strin
     signals::survive_hang_ups(log_hang_up).map_err(|error| format!("cannot handle SIGHUP: {error}"))?;
     #[cfg(feature = "planted")]
     keyval_faults::planted::plant(arguments.plant);
-    Ok(actors::run_with_all(settings))
+    Ok(actors::run_with_all(settings, Some(cgroup::Watch::new(&arguments.cgroup_root, arguments.nodes_in_cgroup))))
 }
 
 fn log_hang_up() {

@@ -3,18 +3,49 @@
 //! `/proc/self/cgroup` names the process's group in each hierarchy, and `/proc/self/mountinfo` says which part of a hierarchy is mounted
 //! where. The limits of a group's ancestors apply too, so the lowest one counts. A file that is missing or malformed sets no limit.
 
-use std::fs;
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 /// Version 1 shows "no limit" as the largest number of whole pages, which depends on the page size.
 const UNLIMITED: u64 = 1 << 60;
 
 /// The limit in bytes, if there is one. `root` is the directory that holds `proc` and `sys`, which is `/` outside tests.
 pub fn memory_limit(root: &Path) -> Option<u64> {
-    let groups = read(&root.join("proc/self/cgroup"))?;
-    let mounts = read(&root.join("proc/self/mountinfo"))?;
-    let limits = mounts.lines().filter_map(Mount::parse).filter_map(|mount| mount.limit(root, &groups));
-    limits.min()
+    Watch::new(root, 1).read().ok()?
+}
+
+/// Follows the limit of a running process.
+#[derive(Clone, Debug)]
+pub struct Watch {
+    root: PathBuf,
+    /// The nodes that share the limit.
+    pub nodes: usize,
+    last: Option<Option<u64>>,
+}
+
+impl Watch {
+    /// `root` is as for [`memory_limit`].
+    pub fn new(root: &Path, nodes: usize) -> Self {
+        Self { root: root.into(), nodes, last: None }
+    }
+
+    /// The limit, or that there is none, if the last call has read the same. So neither a failure to read,
+    /// as at the limit of open files, nor a change that is under way passes for a new limit.
+    pub fn poll(&mut self) -> Option<Option<u64>> {
+        let limit = self.read().ok();
+        limit.filter(|_| std::mem::replace(&mut self.last, limit) == limit)
+    }
+
+    fn read(&self) -> io::Result<Option<u64>> {
+        let groups = read(&self.root.join("proc/self/cgroup"))?;
+        let mut limits = Vec::new();
+        for mount in read(&self.root.join("proc/self/mountinfo"))?.lines().filter_map(Mount::parse) {
+            for directory in mount.directories(&self.root, &groups).into_iter().flatten() {
+                limits.extend(mount.version.limit(&directory)?);
+            }
+        }
+        Ok(limits.into_iter().min())
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -36,13 +67,15 @@ impl Version {
         })
     }
 
-    /// The limit that the files in one group's directory show.
-    fn limit(self, directory: &Path) -> Option<u64> {
-        let limit_in = |file: &str| parse_limit(&read(&directory.join(file))?);
-        match self {
-            Self::One => limit_in("memory.limit_in_bytes").into_iter().chain(inherited_limit(directory)).min(),
-            Self::Two => limit_in("memory.max"),
-        }
+    /// The limit that the files in one group's directory show. Above `memory.high` the kernel does not
+    /// kill a process, but all but stops it.
+    fn limit(self, directory: &Path) -> io::Result<Option<u64>> {
+        let limit_in = |file: &str| read(&directory.join(file)).map(|text| parse_limit(&text));
+        let limits = match self {
+            Self::One => [limit_in("memory.limit_in_bytes")?, inherited_limit(directory)?],
+            Self::Two => [limit_in("memory.max")?, limit_in("memory.high")?],
+        };
+        Ok(limits.into_iter().flatten().min())
     }
 }
 
@@ -67,21 +100,21 @@ impl Mount {
         Some(Self { version, top: paths.next()?, point: paths.next()? })
     }
 
-    /// The lowest limit of the process's group and its ancestors. None if this mount does not show that group.
-    fn limit(&self, root: &Path, groups: &str) -> Option<u64> {
+    /// The directories of the process's group and its ancestors. None if this mount does not show that group.
+    fn directories(&self, root: &Path, groups: &str) -> Option<Vec<PathBuf>> {
         let group = self.version.group(groups)?.strip_prefix(&self.top).ok()?;
         if group.components().any(|part| part == Component::ParentDir) {
             return None;
         }
         let point = root.join(self.point.strip_prefix("/").ok()?);
-        group.ancestors().filter_map(|group| self.version.limit(&point.join(group))).min()
+        Some(group.ancestors().map(|group| point.join(group)).collect())
     }
 }
 
 /// The lowest limit of a version 1 group's ancestors, including those that are not mounted.
-fn inherited_limit(directory: &Path) -> Option<u64> {
+fn inherited_limit(directory: &Path) -> io::Result<Option<u64>> {
     let statistics = read(&directory.join("memory.stat"))?;
-    parse_limit(statistics.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "))?)
+    Ok(statistics.lines().find_map(|line| parse_limit(line.strip_prefix("hierarchical_memory_limit ")?)))
 }
 
 fn lists_memory(list: &str) -> bool {
@@ -98,9 +131,15 @@ fn unescape(path: &str) -> PathBuf {
     path.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\012", "\n").replace(r"\134", r"\").into()
 }
 
-/// The path of an unrelated mount need not be UTF-8.
-fn read(file: &Path) -> Option<String> {
-    fs::read(file).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+/// A missing or forbidden file is empty. The path of an unrelated mount need not be UTF-8.
+fn read(file: &Path) -> io::Result<String> {
+    match fs::read(file) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+            Ok(String::new())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 #[cfg(test)]
@@ -141,6 +180,13 @@ mod tests {
         let files =
             [("cg/memory/a/memory.limit_in_bytes", "3000\n"), ("cg/memory/a/b/memory.limit_in_bytes", V1_UNLIMITED)];
         assert_eq!(limit("4:memory:/a/b\n0::/\n", &[V2, V1].concat(), &files), Some(3000));
+    }
+
+    #[test]
+    fn memory_high_counts_if_it_is_lower() {
+        for (high, expected) in [("3000\n", 3000), ("5000\n", 4096), ("max\n", 4096)] {
+            assert_eq!(limit("0::/\n", V2, &[("cg/memory.max", "4096\n"), ("cg/memory.high", high)]), Some(expected));
+        }
     }
 
     #[test]

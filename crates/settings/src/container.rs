@@ -113,6 +113,23 @@ impl AllSettings {
         self.container.as_ref().map(Container::share)
     }
 
+    /// These settings after the container's limit has changed, or has ended.
+    pub fn in_container(&self, container: Option<Container>) -> Self {
+        let mut settings = self.clone();
+        let defaults = Self::default();
+        for key in settings.container.take().into_iter().flat_map(|old| old.derived) {
+            match key {
+                MAX => settings.memory.max = defaults.memory.max,
+                CLIENTS => settings.client.memory_limit = defaults.client.memory_limit,
+                _ => settings.scripts.memory_limit = defaults.scripts.memory_limit,
+            }
+        }
+        if let Some(container) = container {
+            container.fit(&mut settings, &self.given.values);
+        }
+        settings
+    }
+
     /// A line for the log with the values that were derived from the container's limit, if any were.
     pub fn derived_limits(&self) -> Option<String> {
         let container = self.container.as_ref().filter(|container| !container.derived.is_empty())?;

@@ -53,6 +53,10 @@ use crate::actors::store::worker::Worker;
 /// The router yields its thread once it has been busy for this long.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 
+/// Replies of this size from the worker's own store bypass the router's mailbox. There they would wait
+/// behind the commands of all other clients, whose replies no limit counts meanwhile.
+const LARGE_REPLY_BYTES: usize = 16 << 10;
+
 /// A batch of commands from a session.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -130,6 +134,9 @@ pub struct Router {
     transfers_version: u64,
     /// When the router took its first message after it had last been idle or yielded.
     busy_since: Option<Instant>,
+    /// The outcomes with large replies. Present only while a session's batch is being submitted, because
+    /// the waves of a transaction must take turns with other clients.
+    large_outcomes: Option<Vec<Input>>,
 }
 
 impl Router {
@@ -161,6 +168,7 @@ impl Router {
             unsent: Vec::new(),
             transfers_version: 0,
             busy_since: None,
+            large_outcomes: None,
         }
     }
 
@@ -216,19 +224,34 @@ impl Router {
         let began = *self.busy_since.get_or_insert(now);
         self.step_all(transfers.into_iter().chain(inputs), context);
         self.report_unsent(context);
+        if let Some(outcomes) = self.large_outcomes.take().filter(|outcomes| !outcomes.is_empty()) {
+            self.step_all(outcomes, context);
+            self.report_unsent(context);
+        }
         if self.now().instant.since(began) >= TIME_SLICE {
             self.pause(context);
         }
     }
 
-    fn send_to_stores(&self, ticket: u64, requests: Vec<RangeRequest>) {
+    fn send_to_stores(&mut self, ticket: u64, requests: Vec<RangeRequest>) {
         let requester = Requester::Router { router: self.reply_to.clone(), ticket };
         for (store, batch) in split(requests, &self.node, &requester) {
             // A store with an older dictionary might deny being the head. Run the batch inline only if the store is up to date;
             // otherwise it goes through the mailbox, behind the dictionary update.
             let is_up_to_date = |worker: &Rc<Worker>| worker.store().version() >= self.version;
             match Worker::on_this_thread(&self.node, Some(self.worker), store).filter(is_up_to_date) {
-                Some(worker) => worker.execute_batch(batch),
+                Some(worker) => {
+                    let Some(large) = &mut self.large_outcomes else {
+                        worker.execute_batch(batch);
+                        continue;
+                    };
+                    let run = worker.execute_and_take(batch, LARGE_REPLY_BYTES);
+                    large.extend(run.map(|(from, outcomes)| Input::Outcomes {
+                        ticket,
+                        from,
+                        outcomes: outcomes.into_vec(),
+                    }));
+                }
                 // `deliver` ignores the mailbox capacity, but the number of clients bounds the queued batches.
                 None => deliver(&self.stores[store], batch),
             }
@@ -309,6 +332,7 @@ impl Handler<Submit> for Router {
         let Submit { client: session, requests, forwards: passes_on, accepts_replica_reads: reads_here, .. } = submit;
         self.node.record_progress(requests.iter().flat_map(|request| request.words.iter()).map(Bytes::len).sum());
         let input = Input::Submit { ticket, session, requests, passes_on, reads_here };
+        self.large_outcomes = Some(Vec::new());
         self.step_and_yield([input], context);
     }
 }

@@ -182,7 +182,7 @@ impl Dispatcher {
         match message {
             RelayMessage::Carry { id, requests } => {
                 // The peer is not reading its replies fast enough, so refuse these commands as busy, without running them.
-                if !replies.has_room() {
+                if !replies.has_room_within(self.node.settings.client.memory_limit) {
                     let busy = Outcome::NotApplied(NotApplied::Busy);
                     Requester::Peer { node: from.node, outbox: replies.clone(), id }
                         .answer([(0, vec![busy; requests.len()].into())]);

@@ -341,8 +341,18 @@ impl Outbox {
 
     /// Whether there is space for the replies to more commands.
     pub fn has_room(&self) -> bool {
+        self.has_room_below(MAX_REPLY_BACKLOG)
+    }
+
+    /// Like [`Outbox::has_room`], on a node with this `client.memory_limit`. As much again is being
+    /// written, and every peer has such a queue, so each gets only an eighth of that limit.
+    pub fn has_room_within(&self, client_memory: usize) -> bool {
+        self.has_room_below(MAX_REPLY_BACKLOG.min(client_memory / 8))
+    }
+
+    fn has_room_below(&self, bytes: usize) -> bool {
         let queued = &self.lock().queued;
-        queued.frames.len() < self.limits.frames / 2 && queued.weight < MAX_REPLY_BACKLOG.min(self.limits.bytes / 2)
+        queued.frames.len() < self.limits.frames / 2 && queued.weight < bytes.min(self.limits.bytes / 2)
     }
 
     /// Waits until there is something to send while there is no connection.

@@ -15,8 +15,12 @@ use crate::actors::runtime::sync::lock;
 /// The marker stored in `PushQueue::bytes` once the queue has exceeded its limit.
 const OVERFLOWED: usize = usize::MAX;
 
-/// A message also keeps the rest of its `PUBLISH` command alive, and a reference count.
-const COMMAND_BYTES: usize = 64;
+/// A message also keeps the rest of its `PUBLISH` command alive.
+const COMMAND_BYTES: usize = 32;
+
+/// The reference count of a shared buffer, and the rounding of a very short one.
+const SHARED_BYTES: usize = 48;
+const PAGE_BYTES: usize = 4 << 10;
 
 /// Tells a session that its queue is no longer empty, or has overflowed.
 #[derive(Clone, Copy, Debug, Message)]
@@ -127,14 +131,24 @@ impl PushQueue {
     }
 }
 
+/// The most memory that a push takes.
 fn size(push: &Push) -> usize {
     let contents = match push {
-        Push::Message(publication, _) => COMMAND_BYTES + publication.channel.len() + publication.message.len(),
-        Push::Monitor(line) => line.len(),
-        Push::Subscription { name, .. } => name.as_ref().map_or(0, Bytes::len),
+        Push::Message(publication, _) => {
+            allocation(COMMAND_BYTES + publication.channel.len()) + allocation(publication.message.len())
+        }
+        Push::Monitor(line) => allocation(line.len()),
+        Push::Subscription { name, .. } => name.as_ref().map_or(0, |name| allocation(name.len())),
         Push::Invalidate(keys) | Push::Redirected(keys) => {
-            keys.iter().flatten().map(|key| size_of::<Bytes>() + key.len()).sum()
+            keys.iter().flatten().map(|key| size_of::<Bytes>() + allocation(key.len())).sum()
         }
     };
-    size_of::<Push>() + contents
+    // The queue grows by doubling.
+    2 * size_of::<Push>() + contents
+}
+
+/// The most memory of a shared buffer of this length. The allocator rounds a length up by at most a
+/// quarter, but does not touch the pages beyond the end.
+fn allocation(length: usize) -> usize {
+    SHARED_BYTES + length + (length / 4).min(PAGE_BYTES)
 }

@@ -41,7 +41,8 @@ impl Execute {
     /// back once its writes are replicated, unless they travel with the write.
     pub fn execute(mut self, worker: &Worker, now: Now) {
         // Decline all commands of a peer whose send queue is backed up with replies that it has not read.
-        if matches!(&self.origin, Origin::Peer(outbox) if !outbox.has_room()) {
+        if matches!(&self.origin, Origin::Peer(outbox) if !outbox.has_room_within(worker.node.settings.client.memory_limit))
+        {
             return self.send_back(worker);
         }
         let ticket = worker.waiting.next_ticket();

@@ -22,6 +22,13 @@ impl Worker {
     pub fn tend_memory(self: &Rc<Self>) {
         let verdict = self.node.resident.verdict();
         let now = self.now();
+        if let Some(published) = self.node.published()
+            && upkeep::set_container_limit(&mut self.store(), self.node.settings.container_share())
+        {
+            self.configure_limits(&published.dictionary);
+            upkeep::apply_limits(&mut self.store(), now);
+            self.settle_soon();
+        }
         upkeep::tend(&mut self.store(), now, verdict.is_tight);
         self.perform([]);
         if upkeep::limit_data(&mut self.store(), now, verdict.data_limit.unwrap_or(usize::MAX)) {

@@ -148,6 +148,15 @@ impl Waiting {
         }
     }
 
+    /// Takes the outcomes of a batch instead of delivering them, if they are all there and need no mapping.
+    pub fn take_complete(&self, ticket: u64) -> Option<Run> {
+        let mut batches = self.batches.borrow_mut();
+        let PendingBatch { waiter: Waiter::Requester(_, None), left } = batches.get(&ticket)? else { return None };
+        let (_, run) = self.runs.borrow_mut().pop_if(|(last, (_, run))| *last == ticket && run.len() == *left)?;
+        batches.remove(&ticket);
+        Some(run)
+    }
+
     /// Delivers all buffered outcomes to the routers and peers that wait for them.
     pub fn answer_all(&self, worker: &Worker) {
         let mut runs = self.runs.borrow_mut();

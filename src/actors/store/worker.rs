@@ -12,6 +12,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use keyval_control::dictionary::Dictionary;
 use keyval_control::{heartbeat, ownership};
 use keyval_machines::router::raw::{RawCommands, RawInput};
 use keyval_machines::store::{Config, Effect, Input, PREFETCH_GROUP, Store, compression};
@@ -39,7 +40,7 @@ use crate::actors::store::buffers::Buffers;
 use crate::actors::store::counters::Counted;
 use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
-use crate::actors::store::waiting::{Requester, SessionInput, Waiting, session_of};
+use crate::actors::store::waiting::{Requester, Run, SessionInput, Waiting, session_of};
 
 /// Identifies a worker: node, incarnation and number.
 type Name = (NodeId, Incarnation, usize);
@@ -127,9 +128,7 @@ impl Worker {
         keyval_machines::search::set_query_memory(&mut store, node.clients.buffers.queries.clone());
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
-        if let Some(bytes) = node.settings.container_share() {
-            keyval_machines::store::upkeep::set_container_limit(&mut store, bytes);
-        }
+        keyval_machines::store::upkeep::set_container_limit(&mut store, node.settings.container_share());
         super::compression::apply_test_variable(&mut store);
         let config = store_config(node, number);
         let worker = Rc::new(Self {
@@ -315,10 +314,21 @@ impl Worker {
 
     /// Executes a batch of requests at once, without the store actor's mailbox. Only for callers on this worker's thread.
     pub fn execute_batch(&self, batch: StoreRequests) {
+        self.execute_and_take(batch, usize::MAX);
+    }
+
+    /// Like [`Worker::execute_batch`], but returns the outcomes instead of delivering them if all are ready
+    /// and the replies have at least `min_bytes`.
+    pub fn execute_and_take(&self, batch: StoreRequests, min_bytes: usize) -> Option<Run> {
         let started = self.node.environment.instant();
         let input = self.register_batch(batch);
-        self.process([input]);
+        let Input::Batch { ticket, .. } = input else { unreachable!("a batch was registered") };
+        self.step([input]);
+        let is_large = self.store().waiting_reply_bytes() >= min_bytes;
+        let run = if is_large { self.waiting.take_complete(ticket) } else { None };
+        self.follow_up();
         self.activity().executions.note(started, self.node.environment.instant());
+        run
     }
 
     /// Records who waits for the batch's outcomes, and returns the input that makes the state machine run it.
@@ -473,6 +483,15 @@ impl Worker {
         }
     }
 
+    /// Hands the store the node's own limits in this mesh. Adopting a dictionary puts them into effect.
+    pub(super) fn configure_limits(&self, dictionary: &Dictionary) {
+        let settings = &self.node.settings;
+        let limits = settings.limits_in(dictionary);
+        limits.apply_to_store(&mut self.store());
+        compression::configure(&mut self.store(), settings.compression(), settings.client.memory_limit);
+        self.pipelines.borrow_mut().set_park(limits.park);
+    }
+
     /// Records that the store actor has received its `Settle` message, so that `settle_soon` may send another.
     pub fn on_settle(&self) {
         self.is_settle_pending.set(false);
@@ -498,11 +517,7 @@ impl Machine for Shared {
             self.0.store().step(now, transfers, effects);
         }
         if let Input::Adopt(adoption) = &input {
-            let limits = self.0.node.settings.limits_in(&adoption.published.dictionary);
-            limits.apply_to_store(&mut self.0.store());
-            let settings = &self.0.node.settings;
-            compression::configure(&mut self.0.store(), settings.compression(), settings.client.memory_limit);
-            self.0.pipelines.borrow_mut().set_park(limits.park);
+            self.0.configure_limits(&adoption.published.dictionary);
             // The dictionary decides for how long flushed keys are kept, and a flush may precede the next health check.
             self.0.trim_flushed();
         }

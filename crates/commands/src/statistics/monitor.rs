@@ -29,7 +29,8 @@ pub fn monitor_line<A: AsRef<[u8]>>(wall_ms: u64, database: Database, client: im
         }
         line.push('"');
     }
-    line.into()
+    // A line may wait long for a slow client, whose limit counts only its length.
+    line.into_bytes().into_boxed_slice().into()
 }
 
 fn push_escaped(byte: u8, line: &mut String) {

@@ -12,7 +12,7 @@ const SMALL_BYTES: usize = 1 << 20;
 /// The memory of all queries of a node, on its heads and for its clients.
 #[derive(Debug)]
 pub struct QueryMemory {
-    limit: usize,
+    limit: AtomicUsize,
     held: AtomicUsize,
     client_buffers: AtomicUsize,
 }
@@ -44,7 +44,12 @@ impl Default for QueryMemory {
 impl QueryMemory {
     /// `limit` is for the queries and the clients' buffers together.
     pub fn new(limit: usize) -> Self {
-        Self { limit, held: AtomicUsize::new(0), client_buffers: AtomicUsize::new(0) }
+        Self { limit: AtomicUsize::new(limit), held: AtomicUsize::new(0), client_buffers: AtomicUsize::new(0) }
+    }
+
+    /// Changes the limit. Reservations beyond a lower one stay.
+    pub fn set_limit(&self, limit: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
     }
 
     /// The bytes of all reservations.
@@ -86,7 +91,8 @@ impl Reservation {
             held.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
         } else {
             let growth = bytes - self.bytes;
-            let room = (limit / 8 * eighths).saturating_sub(client_buffers.load(Ordering::Relaxed));
+            let room =
+                (limit.load(Ordering::Relaxed) / 8 * eighths).saturating_sub(client_buffers.load(Ordering::Relaxed));
             if held.fetch_add(growth, Ordering::Relaxed) + growth > room {
                 held.fetch_sub(growth, Ordering::Relaxed);
                 return Err(OutOfMemory);

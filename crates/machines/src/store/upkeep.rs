@@ -23,10 +23,21 @@ pub fn tend(store: &mut Store, now: Now, is_memory_tight: bool) {
     store.share_reads(now.instant);
 }
 
-/// Makes the container's limit, in bytes, stand in for a `memory.max` that is unlimited. Call it
-/// before the store's first dictionary.
-pub fn set_container_limit(store: &mut Store, bytes: usize) {
-    store.container_limit = Some(bytes);
+/// Makes the container's limit, in bytes, stand in for a `memory.max` that is unlimited. Returns whether
+/// it has changed. That takes effect with the next dictionary, or with [`apply_limits`].
+pub fn set_container_limit(store: &mut Store, bytes: Option<usize>) -> bool {
+    std::mem::replace(&mut store.container_limit, bytes) != bytes
+}
+
+/// Puts the node's own limits into effect without a new dictionary. The store needs a step afterwards.
+pub fn apply_limits(store: &mut Store, now: Now) {
+    let Some(dictionary) = store.adoption.as_ref().map(|adoption| adoption.published.dictionary.clone()) else {
+        return;
+    };
+    store.adopt_limits(&dictionary);
+    store.share_backlog(&dictionary);
+    store.adopt_memory_rules(now, &dictionary);
+    store.touch_stalled();
 }
 
 /// Lets the node hold at most this much data, if that is less than `memory.max`. Only the first

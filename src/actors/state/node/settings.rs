@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 use std::ops::Deref;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keyval_commands::view::Identity;
@@ -14,16 +14,31 @@ use keyval_control::redis_version::RedisVersion;
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_machines::own_limits::OwnLimits;
 use keyval_messages::ownership::NodeDescriptor;
-use keyval_settings::{AllSettings, ScriptSettings};
+use keyval_settings::{AllSettings, Container, ScriptSettings};
 use keyval_types::CompressionMode;
 
+/// A container's limit that changes is rounded down to this many leading bits, which bounds the
+/// number of settings that a node keeps.
+const LIMIT_BITS: u32 = 7;
+
+/// Indexes into `NodeSettings::by_container`. The rounded limits follow.
+const AT_START: usize = 0;
+const UNLIMITED: usize = 1;
+const CONTAINERS: usize = 2 + ((u64::BITS as usize) << (LIMIT_BITS - 1));
+
+/// In the order of [`Compatibility::ALL`].
+type Variants = Box<[Variant; Compatibility::ALL.len()]>;
+
 /// Dereferences to the settings in effect. A node learns its mesh's `compatibility` after it has started, and an operator can
-/// change it, so the settings for every value are prepared at the start and reading one takes no lock.
+/// change it, so the settings for every value are prepared at the start and reading one takes no lock. The same is done for
+/// each memory limit that the node's container gets.
 pub struct NodeSettings {
-    /// In the order of [`Compatibility::ALL`].
-    variants: [Variant; Compatibility::ALL.len()],
+    by_container: Box<[OnceLock<Variants>; CONTAINERS]>,
+    /// The index of the container's present limit.
+    container: AtomicUsize,
     /// The index of the variant in effect. It is the newest until the node has a dictionary.
     current: AtomicUsize,
+    me: NodeDescriptor,
     park_us: AtomicU64,
     keep_flushed_ms: AtomicU64,
     /// An index into [`CompressionMode::ALL`].
@@ -39,12 +54,12 @@ struct Variant {
 
 impl NodeSettings {
     pub fn new(own: &AllSettings, me: &NodeDescriptor, workers: usize) -> Self {
-        let variants = Compatibility::ALL.map(|compatibility| {
-            let settings = own.with_defaults_of(compatibility);
-            Variant { identity: Arc::new(identity(&settings, me)), settings }
-        });
+        let by_container = Box::new([const { OnceLock::new() }; CONTAINERS]);
+        by_container[AT_START].get_or_init(|| variants(own, me));
         Self {
-            variants,
+            by_container,
+            container: AtomicUsize::new(AT_START),
+            me: me.clone(),
             current: AtomicUsize::new(Compatibility::NEWEST as usize),
             park_us: AtomicU64::new(own.park(own.times.failure_timeout).as_micros() as u64),
             keep_flushed_ms: AtomicU64::new(0),
@@ -64,6 +79,23 @@ impl NodeSettings {
         self.keep_flushed_ms.store(overridden.recovery.keep_flushed.as_millis() as u64, Ordering::Relaxed);
         self.redis_version.store(RedisVersion::of(dictionary).to_number(), Ordering::Relaxed);
         has_changed
+    }
+
+    /// Derives the limits from that of a container which so many nodes share. Returns whether it has changed.
+    pub fn follow_container(&self, limit: Option<u64>, nodes: usize) -> bool {
+        let first = self.by_container[AT_START].get().expect("set at the start");
+        let own = &first[Compatibility::NEWEST as usize].settings;
+        let (index, rounded) = match limit {
+            _ if limit.map(|limit| limit as usize / nodes.max(1)) == own.container_share() => (AT_START, None),
+            None => (UNLIMITED, None),
+            Some(limit) => {
+                let shift = (limit.ilog2() + 1).saturating_sub(LIMIT_BITS);
+                (2 + ((shift as usize) << (LIMIT_BITS - 1)) + (limit >> shift) as usize, Some(limit >> shift << shift))
+            }
+        };
+        let container = rounded.map(|limit| Container::new(limit, nodes));
+        self.by_container[index].get_or_init(|| variants(&own.in_container(container), &self.me));
+        self.container.swap(index, Ordering::AcqRel) != index
     }
 
     /// The settings with the values that an operator has set for all nodes.
@@ -98,7 +130,7 @@ impl NodeSettings {
             }
             Compatibility::KEY if !dictionary.operations().overrides().contains_key(CompressionMode::KEY) => {
                 let compatibility: Compatibility = value.parse().ok()?;
-                let mode = self.variants[compatibility as usize].settings.memory_compress;
+                let mode = self.variants()[compatibility as usize].settings.memory_compress;
                 (mode != self.memory_compress).then_some(mode)
             }
             _ => None,
@@ -112,7 +144,7 @@ impl NodeSettings {
 
     /// The settings as a new mesh would use them.
     pub(super) fn with_newest_defaults(&self) -> &AllSettings {
-        &self.variants[Compatibility::NEWEST as usize].settings
+        &self.variants()[Compatibility::NEWEST as usize].settings
     }
 
     /// This node as commands report it.
@@ -133,7 +165,7 @@ impl NodeSettings {
 
     /// The limits for a worker that adopts this dictionary, which may be older than the node's latest.
     pub fn limits_in(&self, dictionary: &Dictionary) -> OwnLimits {
-        let settings = &self.variants[Compatibility::of(dictionary) as usize].settings;
+        let settings = &self.variants()[Compatibility::of(dictionary) as usize].settings;
         self.limits_of(settings, settings.park(dictionary.settings.timing.failure_timeout))
     }
 
@@ -148,8 +180,13 @@ impl NodeSettings {
     }
 
     #[inline]
+    fn variants(&self) -> &Variants {
+        self.by_container[self.container.load(Ordering::Acquire)].get().expect("set before its index")
+    }
+
+    #[inline]
     fn variant(&self) -> &Variant {
-        &self.variants[self.current.load(Ordering::Relaxed)]
+        &self.variants()[self.current.load(Ordering::Relaxed)]
     }
 }
 
@@ -160,6 +197,13 @@ impl Deref for NodeSettings {
     fn deref(&self) -> &AllSettings {
         &self.variant().settings
     }
+}
+
+fn variants(own: &AllSettings, me: &NodeDescriptor) -> Variants {
+    Box::new(Compatibility::ALL.map(|compatibility| {
+        let settings = own.with_defaults_of(compatibility);
+        Variant { identity: Arc::new(identity(&settings, me)), settings }
+    }))
 }
 
 fn identity(settings: &AllSettings, me: &NodeDescriptor) -> Identity {
