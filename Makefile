@@ -2,7 +2,7 @@
 
 CARGO ?= cargo
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
-TOOLS := $(CURDIR)/target/tools
+TOOLS := target/tools
 DIST := $(CURDIR)/target/dist
 DENY_VERSION := 0.20.2
 FUZZ_SECONDS ?= 60
@@ -88,37 +88,37 @@ build: ## Build the release binary
 	$(CARGO) build --release --locked $(BUILD_FLAGS)
 
 package: $(if $(KEYVAL_BINARY),,$(if $(PGO),dist,build)) ## Build a tarball and a .deb in target/package, from the release binary, that of PGO=1, or KEYVAL_BINARY
-	KEYVAL_BINARY=$(or $(KEYVAL_BINARY),$(if $(PGO),$(DIST),$(TARGET))/release/keyval) packaging/build.sh $(TARGET)/package
+	KEYVAL_BINARY="$(or $(KEYVAL_BINARY),$(if $(PGO),$(DIST),$(TARGET))/release/keyval)" packaging/build.sh "$(TARGET)/package"
 
 image: ## Build the container image: make image PGO=1 IMAGE=registry.example/keyval:VERSION
 	docker build -f docker/Dockerfile --build-arg PGO=$(PGO) -t $(IMAGE) .
 
 dist: ## Build target/dist/release/keyval with profile-guided optimisation (two release builds and a minute of training)
-	CARGO=$(CARGO) packaging/pgo.sh $(DIST)
+	CARGO=$(CARGO) packaging/pgo.sh "$(DIST)"
 
 # Each part replaces its own results file. A quick run leaves the docs alone, and writes its report to target/bench.
 bench: build ## Benchmark against Valkey and Redis, and update docs/performance.md and the README: make bench QUICK=1 PARTS="headline memory"
 	for part in $(PARTS); do \
-		$(TARGET)/release/keyval bench run $$part $(if $(QUICK),--quick,--seconds 1) $(BENCH_FLAGS) --out $(BENCH_RESULTS)/$$part.json || exit 1; \
+		"$(TARGET)/release/keyval" bench run $$part $(if $(QUICK),--quick,--seconds 1) $(BENCH_FLAGS) --out $(BENCH_RESULTS)/$$part.json || exit 1; \
 	done
 	$(if $(QUICK),cp docs/performance.md $(BENCH_RESULTS))
-	$(TARGET)/release/keyval bench report $(BENCH_RESULTS)/*.json $(if $(QUICK),--into $(BENCH_RESULTS),--readme README.md)
+	"$(TARGET)/release/keyval" bench report $(BENCH_RESULTS)/*.json $(if $(QUICK),--into $(BENCH_RESULTS),--readme README.md)
 
 micro: ## Run the microbenchmarks, and measure the memory per key
 	$(CARGO) bench --locked --bench '*'
 
 sim: simulator ## Run random simulations: make sim SEEDS=1..101 MINUTES=10
-	$(TARGET)/long/keyval sim run --seeds $(SEEDS) --minutes $(MINUTES)
+	"$(TARGET)/long/keyval" sim run --seeds $(SEEDS) --minutes $(MINUTES)
 
 sim-night: simulator ## Run simulations for hours, and add up the results of this commit: make sim-night NIGHT=10000..40000
 	@mkdir -p target/tallies
-	$(TARGET)/long/keyval sim run --seeds $(NIGHT) --minutes $(MINUTES) --tally target/tallies/$$(git describe --always --dirty --abbrev=12).json
+	"$(TARGET)/long/keyval" sim run --seeds $(NIGHT) --minutes $(MINUTES) --tally target/tallies/$$(git describe --always --dirty --abbrev=12).json
 
 fuzz: ## Fuzz every parser: make fuzz FUZZ_SECONDS=60 (per target)
 	fuzz/run.sh $(FUZZ_SECONDS)
 
 teeth: simulator ## Check that the simulator finds each planted bug: make teeth BUGS="early-ack resent"
-	$(TARGET)/long/keyval sim teeth $(BUGS)
+	"$(TARGET)/long/keyval" sim teeth $(BUGS)
 
 # With the packages and features of `make test-long`, so that the two share their build.
 simulator:

@@ -19,6 +19,7 @@ CMD ["node"]
 FROM rust:1.95-bookworm AS sources
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
+COPY .cargo .cargo/
 COPY benches benches/
 COPY crates crates/
 COPY fuzz/Cargo.toml fuzz/
