@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::client::Client;
 use crate::mesh::{Mesh, until};
 use crate::pinned::{ask, connect, expect, plan, start};
+use crate::values::Noise;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -58,7 +59,7 @@ fn parameters_hold_on_every_node_on_a_joiner_and_after_a_restart() {
 fn the_memory_limit_and_the_policy_take_effect() {
     let mesh = start(plan(2, 2));
     let mut client = connect(&mesh.nodes[0].client, 1);
-    let value = "v".repeat(1 << 10);
+    let value = Noise(1 << 10);
     (0..200).for_each(|key| assert_eq!(ask(&mut client, &format!("SET {key} {value}")), "OK"));
     expect(&mut client, &[("CONFIG SET maxmemory 1", "OK")]);
     assert!(ask(&mut client, "SET more 1").starts_with("-OOM "));

@@ -52,11 +52,16 @@ pub fn verify(mesh: &Mesh) -> Value {
 
 /// Writes `keys` keys with values of `bytes` bytes. Every third key has an expiry.
 pub fn fill(mesh: &Mesh, keys: u64, bytes: usize) {
+    fill_with(mesh, keys, "x".repeat(bytes));
+}
+
+pub fn fill_with(mesh: &Mesh, keys: u64, value: impl std::fmt::Display) {
     let mut client = mesh.client(0);
-    let (value, end) = ("x".repeat(bytes), EXPIRY_MS.to_string());
+    let end = EXPIRY_MS.to_string();
     for first in (0..keys).step_by(500) {
         for key in first..keys.min(first + 500) {
             let key_name = format!("filled:{key}");
+            let value = value.to_string();
             let arguments = ["SET", &key_name, &value, "PXAT", &end];
             client.send(if key % 3 == 0 { &arguments } else { &arguments[..3] }).expect("it is sent");
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, until};
+use crate::values::{Noise, noise};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const MIB: u64 = 1 << 20;
@@ -68,19 +69,47 @@ fn a_node_that_holds_more_than_its_derived_limit_keeps_all_keys() {
     mesh.add(0);
     mesh.until_well(0, 1, PATIENCE);
     assert_eq!(mesh.info(0, "memory", "maxmemory"), 0);
-    let (value, mut client) = ("v".repeat(100_000), mesh.client(0));
+    let value = |key: usize| noise(key as u64, 100_000);
+    let mut client = mesh.client(0);
     for key in 0..KEYS {
-        assert_eq!(client.ask(&["SET", &key.to_string(), &value]).expect("a reply"), Reply::Simple("OK".into()));
+        assert_eq!(client.ask(&["SET", &key.to_string(), &value(key)]).expect("a reply"), Reply::Simple("OK".into()));
     }
 
     set_limit(root.path(), &(32 * MIB).to_string());
     mesh.kill(0);
     mesh.ended(0);
     mesh.restart(0);
-    let has = |key: usize| matches!(mesh.ask(0, &["GET", &key.to_string()]), Ok(Reply::Bulk(found)) if found == value);
+    let has =
+        |key: usize| matches!(mesh.ask(0, &["GET", &key.to_string()]), Ok(Reply::Bulk(found)) if found == value(key));
     until("all keys are loaded", PATIENCE, || (0..KEYS).all(has));
     assert_eq!(mesh.info(0, "memory", "maxmemory"), 4 * MIB);
-    let is_refused = || matches!(mesh.ask(0, &["SET", "new", &value]), Ok(Reply::Error(why)) if why.starts_with("OOM"));
+    let is_refused =
+        || matches!(mesh.ask(0, &["SET", "new", &value(KEYS)]), Ok(Reply::Error(why)) if why.starts_with("OOM"));
     until("growth is refused", PATIENCE, is_refused);
     assert!((0..KEYS).all(has));
+}
+
+#[test]
+fn a_node_follows_its_containers_limit_in_both_directions() {
+    let root = tempfile::tempdir().expect("a folder");
+    set_limit(root.path(), &(96 * MIB).to_string());
+    let mesh = Mesh::of(plan(1, root.path()));
+    let mut client = mesh.client(0);
+    let mut keys = 0..;
+    let mut is_refused = || {
+        let reply = client.ask(&["SET", &keys.next().expect("a key").to_string(), &Noise(100_000).to_string()]);
+        matches!(reply.expect("a reply"), Reply::Error(why) if why.starts_with("OOM"))
+    };
+    until("the node is full", PATIENCE, &mut is_refused);
+    let first_max = mesh.info(0, "memory", "maxmemory");
+
+    set_limit(root.path(), &(2048 * MIB).to_string());
+    until("writes are accepted", Duration::from_secs(20), || !is_refused());
+    assert!(mesh.info(0, "memory", "maxmemory") > 1024 * MIB);
+    let clients = mesh.ask(0, &["CONFIG", "GET", "client.memory_limit"]).expect("a reply");
+    assert_eq!(clients.field("client.memory_limit"), Some(Reply::Bulk("256MiB".into())));
+
+    fs::write(root.path().join("sys/fs/cgroup/pod/node/memory.high"), (80 * MIB).to_string()).expect("written");
+    until("the limit is lower than at first", PATIENCE, || mesh.info(0, "memory", "maxmemory") < first_max);
+    until("growth is refused", PATIENCE, &mut is_refused);
 }

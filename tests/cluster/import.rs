@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 use serde_json::{Value, json};
 
 use crate::mesh::{Mesh, Plan, binary};
+use crate::values::Noise;
 
 fn small_mesh() -> Plan {
     Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16")
@@ -68,7 +69,8 @@ fn an_import_that_stops_reports_the_line_and_the_keys_written() {
     }
 
     mesh.ask(0, &["FLUSHALL"]).expect("a reply");
-    let too_much: String = (0..6_000).map(|key| format!("{{\"key\":\"{key}\",{long}}}\n")).collect();
+    let line = |key| format!("{{\"key\":\"{key}\",\"value\":\"{}\"}}\n", Noise(2_000));
+    let too_much: String = (0..6_000).map(line).collect();
     let stopped = import(&mesh, too_much.as_bytes(), &[]);
     assert!(stopped["error"].as_str().is_some_and(|error| error.contains("OOM")), "{stopped}");
     assert_eq!(stopped["keys"], mesh.ctl(0, &["verify"]).expect("a reply")["keys"]);

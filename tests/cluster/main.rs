@@ -66,6 +66,7 @@ mod paused_holder;
 mod pinned;
 mod pipelines;
 mod places;
+mod plain_bytes;
 #[path = "../../crates/storage/src/archive/postgres/server.rs"]
 mod postgres;
 mod preflight;
@@ -102,6 +103,7 @@ mod typed_commands;
 mod upgrade;
 mod upgrade_transactions;
 mod users;
+mod values;
 mod webhook;
 mod whole_mesh;
 mod workers;

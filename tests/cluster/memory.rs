@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
+use crate::values::Noise;
 
 const MAX: usize = 8 << 20;
 /// These keys need about twice [`MAX`].
@@ -21,10 +22,11 @@ fn mesh(policy: &str) -> Mesh {
 
 /// Writes keys of 1 KiB, of which the first `lasting` have no expiry. Returns the acknowledged key numbers and the errors.
 fn write(client: &mut Client, lasting: usize) -> (Vec<usize>, Vec<String>) {
-    let (value, mut taken, mut refused) = ("v".repeat(1_000), Vec::new(), Vec::new());
+    let (value, mut taken, mut refused) = (Noise(1_000), Vec::new(), Vec::new());
     for first in (0..KEYS).step_by(PIPELINE_DEPTH) {
         for key in first..first + PIPELINE_DEPTH {
             let name = format!("k{key}");
+            let value = value.to_string();
             let arguments = ["SET", &name, &value, "EX", "1000"];
             client.send(if key < lasting { &arguments[..3] } else { &arguments }).expect("sent");
         }

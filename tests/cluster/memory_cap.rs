@@ -1,5 +1,7 @@
-//! A cache on a default mesh, whose nodes the kernel kills if they exceed 512 MiB. The load is drawn
-//! from `KEYVAL_SEED`. The test needs the right to create control groups below its own.
+//! Default meshes whose nodes the kernel kills if they exceed a cap. Here it is a cache, whose load is
+//! drawn from `KEYVAL_SEED`. The tests need the right to create control groups below their own.
+
+mod compressed;
 
 use std::collections::VecDeque;
 use std::fs;
@@ -15,6 +17,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, binary, until};
 use crate::number_from_environment;
+use crate::values::noise;
 
 const CAP: usize = 512 << 20;
 const NODES: usize = 3;
@@ -32,7 +35,7 @@ struct Caps {
 }
 
 impl Caps {
-    fn create() -> io::Result<Self> {
+    fn create(cap: usize) -> io::Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let group = |marker: &str| own.lines().find_map(|line| Some(line.split_once(marker)?.1));
         let caps = match (group(":memory:"), group("0::")) {
@@ -43,12 +46,34 @@ impl Caps {
         for node in 0..NODES {
             fs::create_dir(caps.group(node))?;
             let limit = if caps.is_version_1 { "memory.limit_in_bytes" } else { "memory.max" };
-            fs::write(caps.group(node).join(limit), CAP.to_string())?;
+            fs::write(caps.group(node).join(limit), cap.to_string())?;
             // Version 2 has this file only on a machine that can swap.
             let swap = if caps.is_version_1 { "memory.swappiness" } else { "memory.swap.max" };
             let _ = fs::write(caps.group(node).join(swap), "0");
         }
         Ok(caps)
+    }
+
+    /// None, and the test is skipped, where no control group can be created.
+    fn create_or_skip(cap: usize) -> Option<Self> {
+        let skip = |error: &io::Error| {
+            assert!(std::env::var("CI").as_deref() != Ok("true"), "CI requires control groups: {error}");
+            eprintln!("skipped: no control group can be created here: {error}");
+        };
+        Self::create(cap).inspect_err(skip).ok()
+    }
+
+    /// Starts a mesh with one node in each group.
+    fn start(&self, policy: &str) -> Mesh {
+        let plan = Plan::of(NODES, 2).on_disk().with("KEYVAL__ARCHIVE__MODE", "behind");
+        let mut mesh = Mesh::without_nodes(plan.with("KEYVAL__MEMORY__POLICY", policy));
+        mesh.binary = Self::launcher(mesh.folder());
+        for node in 0..NODES {
+            mesh.add_with(0, &[("GROUP", self.group(node).to_str().expect("UTF-8"))]);
+            until("the node has joined", PATIENCE, || mesh.roster_size(0) == Some(node + 1));
+        }
+        mesh.until_well(0, NODES, PATIENCE);
+        mesh
     }
 
     fn group(&self, node: usize) -> PathBuf {
@@ -80,7 +105,6 @@ impl Drop for Caps {
 /// The application.
 struct Load {
     random: ChaCha8Rng,
-    text: String,
     next_key: u64,
     /// Old keys that stay in use.
     survivors: VecDeque<String>,
@@ -91,9 +115,8 @@ struct Load {
 
 impl Load {
     fn new(seed: u64) -> Self {
-        let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let text = (0..1 << 20).map(|_| char::from(random.sample(rand::distributions::Alphanumeric))).collect();
-        Self { random, text, next_key: 0, survivors: VecDeque::new(), recent: Vec::new(), refusals: 0 }
+        let random = ChaCha8Rng::seed_from_u64(seed);
+        Self { random, next_key: 0, survivors: VecDeque::new(), recent: Vec::new(), refusals: 0 }
     }
 
     /// A write of any type, with a value of about this size.
@@ -101,8 +124,7 @@ impl Load {
         let is_small = self.random.gen_bool(0.2);
         let size =
             if is_small { self.random.gen_range(1..300) } else { self.random.gen_range(size * 3 / 4..size * 5 / 4) };
-        let start = self.random.gen_range(0..self.text.len() - size);
-        let value = &self.text[start..start + size];
+        let value = noise(self.random.r#gen(), size);
         self.next_key += 1;
         let number = self.next_key;
         let key = format!("key:{number}");
@@ -210,22 +232,9 @@ fn stuck_clients(mesh: &Mesh, node: usize) -> Vec<Client> {
 #[test]
 #[ignore = "alone: make test-long"]
 fn a_cache_stays_within_a_real_memory_cap_and_keeps_most_of_its_limit_in_data() {
-    let caps = match Caps::create() {
-        Ok(caps) => caps,
-        Err(error) => {
-            assert!(std::env::var("CI").as_deref() != Ok("true"), "CI requires control groups: {error}");
-            return eprintln!("skipped: no control group can be created here: {error}");
-        }
-    };
+    let Some(caps) = Caps::create_or_skip(CAP) else { return };
     let seed = number_from_environment("KEYVAL_SEED", 1);
-    let plan = Plan::of(NODES, 2).on_disk().with("KEYVAL__ARCHIVE__MODE", "behind");
-    let mut mesh = Mesh::without_nodes(plan.with("KEYVAL__MEMORY__POLICY", "allkeys-lru"));
-    mesh.binary = Caps::launcher(mesh.folder());
-    for node in 0..NODES {
-        mesh.add_with(0, &[("GROUP", caps.group(node).to_str().expect("UTF-8"))]);
-        until("the node has joined", PATIENCE, || mesh.roster_size(0) == Some(node + 1));
-    }
-    mesh.until_well(0, NODES, PATIENCE);
+    let mut mesh = caps.start("allkeys-lru");
     let limit = mesh.info(0, "memory", "maxmemory");
     assert!((CAP as u64 / 3..CAP as u64).contains(&limit), "the limit follows from the cap: {limit}");
 

@@ -1,4 +1,7 @@
 //! A mesh of real processes on loopback, started as a user starts it, and looked at from outside.
+//!
+//! Nodes have the shipped defaults, except for those in `tests/repository/harness.rs`. So they compress,
+//! and a test that needs a full node writes `values::Noise`.
 
 mod layout;
 mod logs;
@@ -28,7 +31,6 @@ pub use machine::wait_for_room;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 const SPREAD: &str = "KEYVAL__PLACEMENT__SPREAD";
-const COMPRESS: &str = "KEYVAL__MEMORY__COMPRESS";
 
 /// Between two looks at a whole mesh: each costs it as much as hundreds of commands.
 const GLANCE: Duration = Duration::from_millis(50);
@@ -90,9 +92,9 @@ impl Plan {
         self.with(SPREAD, value)
     }
 
-    /// The nodes have this `memory.compress`, instead of `off`.
+    /// The nodes have this `memory.compress`.
     pub fn with_compression(self, mode: &str) -> Self {
-        self.with(COMPRESS, mode)
+        self.with("KEYVAL__MEMORY__COMPRESS", mode)
     }
 
     /// One more setting for all nodes.
@@ -406,7 +408,6 @@ impl Mesh {
             .env("KEYVAL__MESH__JOIN", join)
             .envs(IN_MEMORY)
             .envs(chosen_layout())
-            .envs(without_compression().filter(|_| !is_released_binary(&self.binary)))
             .envs(self.plan.all_workers().filter(|_| !is_released_binary(&self.binary)))
             .envs(self.plan.environment.iter().map(|(key, value)| (key, value)))
             .env("KEYVAL__REPLICATION__FACTOR", self.plan.copies.to_string())
@@ -605,12 +606,6 @@ fn chosen_layout() -> Option<(&'static str, String)> {
     std::env::var("KEYVAL_SPREAD").ok().map(|value| (SPREAD, value))
 }
 
-/// Tests fill memory limits with repetitive values, which would compress to nothing. So nodes
-/// compress only if a plan says so, or if the whole run is to compress every value.
-fn without_compression() -> Option<(&'static str, &'static str)> {
-    std::env::var_os("KEYVAL_TEST_COMPRESS_ALL").is_none().then_some((COMPRESS, "off"))
-}
-
 fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
     let output = fs::File::create(folder.join("local.out")).expect("an output file");
     let errors = output.try_clone().expect("a second handle");
@@ -621,7 +616,6 @@ fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
         .arg(folder.join("mesh"))
         .envs(IN_MEMORY)
         .envs(chosen_layout())
-        .envs(without_compression())
         .envs(plan.all_workers())
         .envs(plan.environment.iter().map(|(key, value)| (key, value)))
         .stdin(Stdio::null())

@@ -6,6 +6,7 @@ use super::sample::{Sample, call};
 use super::{TIMEOUT, connect, plan, start};
 use crate::client::Reply;
 use crate::mesh::{Mesh, until};
+use crate::values::Noise;
 
 const MAX_MEMORY: u64 = 4 << 20;
 
@@ -76,6 +77,8 @@ fn a_small_write_to_a_million_elements_adds_little_to_each_archive() {
 
 fn limited(policy: &str) -> Mesh {
     let plan = plan(1).with("KEYVAL__NODE__WORKERS", "1").with("KEYVAL__MEMORY__POLICY", policy);
+    // At the limit, writes wait until a training has shown that the values do not compress.
+    let plan = plan.with("KEYVAL__CLIENT__PARK", "30s");
     start(plan.with("KEYVAL__MEMORY__MAX", &MAX_MEMORY.to_string()), 1)
 }
 
@@ -85,8 +88,8 @@ fn counted_memory(mesh: &Mesh) -> u64 {
 
 /// For each type: a command that adds 50 KB in 100 elements or fields, and the command and reply for the length afterwards.
 fn additions(key: &str, round: usize) -> [(String, &'static str, i64); 5] {
-    let elements = |prefix: &str| (0..100).map(|n| format!("{prefix} {:0500}", round * 100 + n)).collect::<String>();
-    let fields: String = (0..100).map(|n| format!(" {round}:{n} {n:0500}")).collect();
+    let elements = |prefix: &str| (0..100).map(|_| format!("{prefix} {}", Noise(500))).collect::<String>();
+    let fields: String = (0..100).map(|n| format!(" {round}:{n} {}", Noise(500))).collect();
     [
         (format!("HSET {key}{fields}"), "HLEN", 100),
         (format!("RPUSH {key}{}", elements("")), "LLEN", 100),

@@ -14,6 +14,7 @@ use super::{TIMEOUT, connect, plan, start};
 use crate::backup::{keyval, verify};
 use crate::fixture::unpack;
 use crate::mesh::{Mesh, binary};
+use crate::values::Noise;
 
 /// Made by `tests/fixtures/generate-collections.sh`.
 const FIXTURES: [&str; 6] = [
@@ -142,7 +143,7 @@ fn a_collection_that_cannot_be_imported_leaves_the_old_value_and_no_temporary_ke
     let mesh = start(plan(1).with("KEYVAL__NODE__WORKERS", "1").with("KEYVAL__MEMORY__MAX", "4MiB"), 1);
     let client = &mut connect(&mesh, 0);
     call(client, "SET list old");
-    let too_large = serde_json::json!({ "key": "list", "type": "list", "value": vec!["x".repeat(100); 80_000] });
+    let too_large = serde_json::json!({ "key": "list", "type": "list", "value": (0..16_000).map(|_| Noise(500).to_string()).collect::<Vec<_>>() });
     for (line, why) in [
         (r#"{"key":"list","type":"list","part":1,"parts":2,"value":["a"]}"#.to_owned(), "ends after part 1 of 2"),
         (too_large.to_string(), "OOM"),

@@ -1,6 +1,7 @@
 //! The limits of a cross-range transaction. Each is reported, and leaves no change and no lock.
 
 use super::*;
+use crate::values::Noise;
 
 /// Succeeds only if `a` and `b` are absent and unlocked.
 const UNTOUCHED: (&str, &str) = ("MSETNX a 1 b 1;DEL a b", "1 2");
@@ -57,9 +58,10 @@ fn an_endless_script_is_stopped_while_other_keys_are_served() {
 #[test]
 fn full_memory_refuses_a_growing_transaction_whole_and_allows_one_that_frees() {
     let mesh = start(plan(1, 1).with("KEYVAL__MEMORY__MAX", "8MiB").with("KEYVAL__NODE__WORKERS", "1"));
-    let (client, value) = (&mut connect(&mesh, 0), "v".repeat(100_000));
+    let (client, value) = (&mut connect(&mesh, 0), Noise(100_000));
     expect(client, &[("MSET c 1 d 1", "OK")]);
-    let is_refused = |number: &u32| matches!(client.ask(&["SET", &format!("k{number}"), &value]), Ok(Reply::Error(_)));
+    let is_refused =
+        |number: &u32| matches!(client.ask(&["SET", &format!("k{number}"), &value.to_string()]), Ok(Reply::Error(_)));
     (0..1_000).find(is_refused).expect("the memory fills");
     for lines in ["MULTI;DEL c;SET a 1;SET b 1;EXEC", "MSETNX a 1 b 1", "COPY c a", "COPY c a DB 1"] {
         expect_error(client, lines, "OOM");

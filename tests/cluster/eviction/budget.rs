@@ -7,6 +7,7 @@ use super::{
 use crate::cross_range::connect;
 use crate::cross_range::loads::write_all;
 use crate::mesh::Mesh;
+use crate::values::Noise;
 
 /// Enough keys to reach every worker.
 const UNRELATED_KEYS: usize = 64;
@@ -29,8 +30,8 @@ fn assert_one_range_can_use_the_memory(max: usize, workers: &str) {
     let mesh = start(plan(2, 2, max, "noeviction").with_spread("always").with("KEYVAL__NODE__WORKERS", workers));
     let client = &mut connect(&mesh, 0);
 
-    let jobs = vec!["j".repeat(VALUE_BYTES / JOBS_PER_PUSH); JOBS_PER_PUSH].join(" ");
-    let pushes = fill_one_range(&mesh, max, |_| format!("RPUSH queue {jobs}"));
+    let jobs = || [Noise(VALUE_BYTES / JOBS_PER_PUSH); JOBS_PER_PUSH].map(|job| job.to_string()).join(" ");
+    let pushes = fill_one_range(&mesh, max, |_| format!("RPUSH queue {}", jobs()));
     assert_eq!(integer(client, "LLEN queue"), pushes * JOBS_PER_PUSH);
 
     empty(&mesh, max);

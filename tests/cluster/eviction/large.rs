@@ -10,6 +10,7 @@ use crate::cross_range::loads::bystander::alongside;
 use crate::cross_range::loads::crowd::Crowd;
 use crate::cross_range::loads::fill;
 use crate::mesh::{Mesh, Plan, until_every};
+use crate::values::Noise;
 
 const MAX: usize = 128 << 20;
 const CLIENTS: usize = 1_000;
@@ -24,7 +25,7 @@ fn request(number: usize) -> String {
         0 => format!("SISMEMBER hot member:{}", number * 7 % MEMBERS),
         1 => format!("SADD hot new:{}", number % 50_000),
         2..=4 => format!("GET page:{}", number.saturating_sub(10_005)),
-        _ => format!("SET page:{number} {}", "v".repeat(1_000)),
+        _ => format!("SET page:{number} {}", Noise(1_000)),
     }
 }
 

@@ -17,6 +17,7 @@ use crate::cross_range::{connect, expect, pipeline};
 use crate::mesh::{Mesh, Plan, until_every};
 use crate::pinned;
 use crate::shards::until_packed;
+use crate::values::Noise;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
@@ -53,7 +54,7 @@ fn values_in(percent: usize, max: usize) -> usize {
 
 /// The command that writes a string. `options` is empty or begins with a space.
 fn set(prefix: &str, number: usize, options: &str) -> String {
-    format!("SET {prefix}{number} {}{options}", "v".repeat(VALUE_BYTES))
+    format!("SET {prefix}{number} {}{options}", Noise(VALUE_BYTES))
 }
 
 /// Writes strings, none of which may be refused.

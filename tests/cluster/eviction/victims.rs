@@ -9,6 +9,7 @@ use super::{
 use crate::cross_range::loads::write_all;
 use crate::cross_range::{connect, expect};
 use crate::mesh::{Mesh, until_every};
+use crate::values::Noise;
 
 const NODES: [usize; 3] = [0, 1, 2];
 const MEMBER_BYTES: usize = 1_000;
@@ -33,7 +34,7 @@ fn assert_hot_set_survives(mesh: &Mesh, max: usize, policy: &str) {
     }
     let commands = max * 60 / 100 / MEMBER_BYTES / MEMBERS_PER_COMMAND;
     let add = |command: usize| {
-        let members = (0..MEMBERS_PER_COMMAND).map(|member| format!("{command}:{member:0MEMBER_BYTES$}"));
+        let members = (0..MEMBERS_PER_COMMAND).map(|_| format!("{command}:{}", Noise(MEMBER_BYTES)));
         format!("SADD hot {}", members.collect::<Vec<_>>().join(" "))
     };
     write_all(client, (0..commands).map(add));

@@ -15,6 +15,7 @@ use crate::cross_range::{connect, expect, pipeline, plan, start};
 use crate::events::{ask_json, history};
 use crate::mesh::{Mesh, until_every};
 use crate::shift::{Bell, Shift};
+use crate::values::Noise;
 
 const TIME_TO_LEARN: Duration = Duration::from_secs(30);
 
@@ -170,7 +171,7 @@ fn a_backlog_above_the_bound_keeps_its_group() {
         });
     };
     learn("mail");
-    let job = "j".repeat(4_000);
+    let job = Noise(4_000);
     let mut client = connect(&mesh, 1);
     for length in 1..=500 {
         expect(&mut client, &[(&format!("LPUSH mail:waiting {job}"), &length.to_string())]);

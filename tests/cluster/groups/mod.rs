@@ -18,6 +18,7 @@ use crate::cross_range::loads::{texts, write_all};
 use crate::cross_range::{connect, expect, pipeline, plan, start};
 use crate::events::ask_json;
 use crate::mesh::{Mesh, Plan, until, until_every};
+use crate::values::Noise;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -40,7 +41,7 @@ fn small_memory_plan() -> Plan {
 
 /// Writes values of 4,000 bytes, of which 3,000 exceed the memory of a node of [`small_memory_plan`].
 fn write_large_values(client: &mut Client, prefix: &str, numbers: std::ops::Range<usize>) {
-    let value = "v".repeat(4_000);
+    let value = Noise(4_000);
     write_all(client, numbers.map(|number| format!("SET {prefix}{number} {value}")));
 }
 

@@ -12,6 +12,7 @@ use crate::events::ask_json;
 use crate::mesh::{Mesh, until, until_every};
 use crate::pinned::{self, ask, show};
 use crate::shards::until_packed;
+use crate::values::Noise;
 
 const KEPT: usize = 3_000;
 const CHANNELS: &str = "__keyspace@0__:app:kept:*";
@@ -124,7 +125,7 @@ fn keys_that_have_yet_to_move_are_read_at_their_sources_without_transactions() {
     // A group at its memory limit takes no more keys from the sweep.
     order(&mesh, 0, "GROUP ADD app PREFIX ballast:");
     until_state(&mesh, 0, "settled");
-    let value = "v".repeat(25_000);
+    let value = Noise(25_000);
     let mut client = connect(&mesh, 0);
     write_all(&mut client, (0..80).map(|number| format!("SET ballast:{number} {value}")));
     order(&mesh, 0, "MEMORY SET GROUP app POLICY noeviction LIMIT 1048576");

@@ -12,6 +12,7 @@ use crate::rdb::refusals::count_keys;
 use crate::rdb::server::Program;
 use crate::rdb::{TIMEOUT, connect, start_mesh};
 use crate::security::certificates::Authority;
+use crate::values::Noise;
 
 #[test]
 fn a_source_without_replication_is_scanned_and_the_copy_is_called_not_live() {
@@ -152,7 +153,7 @@ fn a_migration_fails_if_the_mesh_evicts_keys() {
     let plan = crate::collections::plan(1).with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__MEMORY__MAX", "8MiB");
     let mesh = crate::collections::start(plan.with("KEYVAL__MEMORY__POLICY", "allkeys-lru"), 1);
     let server = sources::start(&path, &[]);
-    (0..400).for_each(|key| run(&mut server.client(), &format!("SETRANGE key-{key} 60000 x")));
+    (0..400).for_each(|key| run(&mut server.client(), &format!("SET key-{key} {}", Noise(60_000))));
     for mode in ["--cut-over", "--scan"] {
         Tool::start(&server.address, &mesh.nodes[0].client, &[mode, "--replace"]).fails_with("the copy is incomplete");
         let tool = Tool::start(&server.address, &mesh.nodes[0].client, &[mode, "--replace", "--cache"]).succeeds();

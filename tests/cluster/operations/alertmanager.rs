@@ -14,6 +14,7 @@ use super::{PATIENCE, small, start, tool};
 use crate::mesh::{Plan, until, until_every};
 use crate::rdb::connect;
 use crate::rdb::data::{repeat, run};
+use crate::values::Noise;
 use crate::webhook::serve_webhook;
 
 /// Longer than the default `group_interval`, after which Alertmanager sends a group's new alerts.
@@ -142,12 +143,12 @@ fn a_spread_pages() {
     let Some(alertmanager) = Alertmanager::start() else { return };
     let mesh = start(alertmanager.plan(3).with_spread("auto").with("KEYVAL__MEMORY__MAX", "12MiB"));
     let client = &mut connect(&mesh.nodes[0].client);
-    let value = "x".repeat(10_000);
+    let value = Noise(10_000);
     let mut keys = 0..;
     until_every(POLL, "the mesh spreads", PATIENCE, || {
         for key in keys.by_ref().take(20) {
             // The mesh may be full for a moment.
-            let _ = client.call(&["SET", &key.to_string(), &value]);
+            let _ = client.call(&["SET", &key.to_string(), &value.to_string()]);
         }
         client.text(&["MESH", "INCIDENTS"]).expect("a reply").contains("The mesh was spread")
     });

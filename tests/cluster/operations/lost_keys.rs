@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::mirror::{follow, mirror};
-use crate::backup::{fill, keyval};
+use crate::backup::{fill_with, keyval};
 use crate::collections;
 use crate::mesh::{Mesh, binary, until};
 use crate::migrate::sources;
@@ -18,6 +18,7 @@ use crate::migrate::tool::Tool;
 use crate::rdb::data::run;
 use crate::rdb::server::{Program, Server};
 use crate::rdb::{TIMEOUT, connect, start_mesh};
+use crate::values::Noise;
 
 /// So many keys of this size are three times what [`start_cache`] holds.
 const KEYS: u64 = 400;
@@ -55,12 +56,12 @@ fn path(mesh: &Mesh, name: &str) -> String {
 fn a_restore_and_an_import_of_any_format_fail_if_the_mesh_evicts() {
     let source = start_mesh(1, 1);
     let cache = start_cache();
-    fill(&source, KEYS, VALUE_BYTES);
+    fill_with(&source, KEYS, Noise(VALUE_BYTES));
     let [backup, lines, cbor, rdb, aof] = ["backup", "a.jsonl", "a.cbor", "a.rdb", "a.aof"].map(|it| path(&source, it));
     for (verb, file) in [("backup", &backup), ("export", &lines), ("export", &cbor), ("export", &rdb)] {
         keyval(&["ctl", verb, file, "--at", &source.nodes[0].client]);
     }
-    let set = |key: u64| command(&["SET", &key.to_string(), &"x".repeat(VALUE_BYTES)]);
+    let set = |key: u64| command(&["SET", &key.to_string(), &Noise(VALUE_BYTES).to_string()]);
     fs::write(&aof, (0..KEYS).flat_map(set).collect::<Vec<u8>>()).expect("written");
 
     let imports = [&lines, &cbor, &rdb, &aof].map(|file| vec!["ctl", "import", file]);
@@ -79,7 +80,7 @@ fn a_restore_and_an_import_of_any_format_fail_if_the_mesh_evicts() {
 fn a_restore_of_everything_sets_the_limits_and_rules_before_it_writes_keys() {
     let source = start_mesh(1, 1);
     let client = &mut connect(&source.nodes[0].client);
-    fill(&source, KEYS, VALUE_BYTES);
+    fill_with(&source, KEYS, Noise(VALUE_BYTES));
     let restore = |name: &str, code: i32| {
         let backup = path(&source, name);
         keyval(&["ctl", "backup", &backup, "--at", &source.nodes[0].client]);
@@ -116,7 +117,7 @@ fn an_import_by_a_user_who_cannot_see_the_evictions_looks_for_its_keys() {
 }
 
 fn line(key: u64, bytes: usize) -> String {
-    format!("{}\n", serde_json::json!({ "key": key.to_string(), "value": "x".repeat(bytes) }))
+    format!("{}\n", serde_json::json!({ "key": key.to_string(), "value": Noise(bytes).to_string() }))
 }
 
 /// Imports `KEYS` keys from a pipe, and calls `interrupt` before the input ends.
@@ -178,7 +179,7 @@ fn start_mesh_and_small_server() -> Option<(Mesh, Server)> {
     let server = sources::start(&Program::Valkey.find()?, &["--maxmemory-policy", "volatile-random"]);
     let mesh = start_mesh(1, 1);
     let client = &mut connect(&mesh.nodes[0].client);
-    (0..KEYS).for_each(|key| run(client, &format!("SET {key} {} EX 100000", "x".repeat(VALUE_BYTES))));
+    (0..KEYS).for_each(|key| run(client, &format!("SET {key} {} EX 100000", Noise(VALUE_BYTES))));
     Some((mesh, server))
 }
 

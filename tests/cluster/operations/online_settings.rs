@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
+use crate::values::Noise;
 
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -64,7 +65,7 @@ fn connect(address: &str) -> Client {
     Client::connect(address, PATIENCE).expect("the node takes connections")
 }
 
-fn fill(mesh: &Mesh, keys: usize, value: &str) {
+fn fill(mesh: &Mesh, keys: usize, value: impl std::fmt::Display) {
     let mut client = connect(&mesh.nodes[0].client);
     for first in (0..keys).step_by(100) {
         let lines: Vec<String> = (first..keys.min(first + 100)).map(|key| format!("SET key:{key} {value}")).collect();
@@ -194,7 +195,7 @@ fn a_setting_that_the_mesh_cannot_meet_is_refused_with_the_reason() {
     assert_refused(&mesh, "replication.min_copies", "2", "more than replication.factor");
     assert_refused(&mesh, "failure_timeout", "50ms", "from 100ms to 60s");
     assert_refused(&mesh, "clock_drift", "1%", "cannot be changed at runtime");
-    fill(&mesh, 2_000, &"x".repeat(10_000));
+    fill(&mesh, 2_000, Noise(10_000));
     // The nodes publish their memory figures a moment after the writes.
     until_every(POLL_INTERVAL, "the nodes count the keys' memory", PATIENCE, || {
         (0..3).map(|node| mesh.info(node, "memory", "used_memory")).sum::<u64>() > 20_000_000

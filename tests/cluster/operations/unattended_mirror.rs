@@ -14,6 +14,7 @@ use crate::rdb::connect;
 use crate::rdb::contents::{assert_same, contents};
 use crate::rdb::data::{repeat, run, write_every_type};
 use crate::rdb::server::{Program, Server};
+use crate::values::Noise;
 
 fn until_exists(at: &str, key: &str) {
     let mut client = connect(at);
@@ -61,7 +62,7 @@ fn a_mirror_recovers_from_a_full_target_once_the_source_has_shrunk() {
     let targets: Vec<&String> = valkey.iter().map(|server| &server.address).chain([&mesh.nodes[0].client]).collect();
     let tools: Vec<_> = targets.iter().map(|to| follow(at, to, &[])).collect();
     let client = &mut connect(at);
-    let value = "x".repeat(200_000);
+    let value = Noise(200_000);
     let mut number = 0;
     until("the targets are full", PATIENCE, || {
         number += 1;

@@ -20,6 +20,7 @@ use crate::rdb::connect;
 use crate::rdb::contents::{assert_same, contents};
 use crate::rdb::data::{repeat, run};
 use crate::shards::{until_packed, until_settled};
+use crate::values::Noise;
 
 const ONE_OF_EACH_TYPE: [&str; 8] = [
     "SET # v#",
@@ -202,7 +203,7 @@ fn flushed_keys_count_toward_no_limit_yield_their_memory_and_can_be_erased() {
     let at = &mesh.nodes[0].client;
     let client = &mut connect(at);
     let mut write = |prefix: &str, count: usize| {
-        (0..count).for_each(|number| run(client, &format!("SET {prefix}{number} {}", "x".repeat(100_000))));
+        (0..count).for_each(|number| run(client, &format!("SET {prefix}{number} {}", Noise(100_000))));
     };
     write("old", 200);
     run(&mut connect(at), "FLUSHALL");

@@ -10,6 +10,7 @@ use super::data::{repeat, run};
 use super::server::{Program, Server};
 use super::{connect, import_file, import_stdin, start_mesh};
 use crate::mesh::Mesh;
+use crate::values::Noise;
 
 pub fn count_keys(mesh: &Mesh, database: u8) -> i64 {
     let client = &mut connect(&mesh.nodes[0].client);
@@ -139,7 +140,7 @@ fn an_import_reports_the_keys_that_the_mesh_evicted_meanwhile() {
     let plan = crate::collections::plan(2).with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__MEMORY__MAX", "8MiB");
     let mesh = crate::collections::start(plan.with("KEYVAL__MEMORY__POLICY", "allkeys-lru"), 3);
     let server = Server::start(&path, None, &[]).unwrap();
-    (0..400).for_each(|key| run(&mut server.client(), &format!("SETRANGE key-{key} 60000 x")));
+    (0..400).for_each(|key| run(&mut server.client(), &format!("SET key-{key} {}", Noise(60_000))));
     let report = import_file(&mesh, &server.save(), &[]).failed_with("the copy is incomplete");
     let evicted = report.json["evicted"].as_i64().expect("a count");
     assert!(evicted > 0 && evicted <= 400 - count_keys(&mesh, 0), "{report:?}");

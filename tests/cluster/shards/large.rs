@@ -10,6 +10,7 @@ use crate::exactly_once::crowd::{self, Connection, Failures, Worker};
 use crate::mesh::{Mesh, Plan, until_every};
 use crate::number_from_environment;
 use crate::pinned::{self, ask, connect};
+use crate::values::Noise;
 
 const MIB: usize = 1 << 20;
 const VALUE_BYTES: usize = 64 << 10;
@@ -45,12 +46,11 @@ fn one_value_of_400_mebibytes_spreads_nothing() {
 /// Writes these mebibytes of the data, one with each `MSET`.
 fn fill(mesh: &Mesh, node: usize, mebibytes: Range<usize>) {
     let mut client = connect(&mesh.nodes[node].client, 0);
-    // Values that a backup or an archive cannot compress much.
-    let letter = |index: u64| char::from(b'!' + ((index * index).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 57) as u8 % 90);
-    let value: String = (0..VALUE_BYTES as u64).map(letter).collect();
+    let value = Noise(VALUE_BYTES);
     for mebibyte in mebibytes {
         let keys: Vec<String> = (0..MIB / VALUE_BYTES).map(|key| format!("filled:{mebibyte}:{key}")).collect();
-        let pairs = keys.iter().flat_map(|key| [key.as_str(), value.as_str()]);
+        let values: Vec<String> = keys.iter().map(|_| value.to_string()).collect();
+        let pairs = keys.iter().zip(&values).flat_map(|(key, value)| [key.as_str(), value.as_str()]);
         let arguments: Vec<&str> = std::iter::once("MSET").chain(pairs).collect();
         assert_eq!(client.ask(&arguments).unwrap().text().as_deref(), Some("OK"));
     }

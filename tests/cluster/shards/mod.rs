@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::exactly_once::crowd::{Connection, Failures};
 use crate::mesh::{Mesh, Plan, until_every};
 use crate::pinned::{self, ask, connect};
+use crate::values::Noise;
 
 const PATIENCE: Duration = Duration::from_secs(240);
 
@@ -30,7 +31,7 @@ fn quick_plan(spread: &str) -> Plan {
 
 /// Writes values of 1,000 bytes, and stops after the first pipeline with an error.
 fn write(connection: &mut Connection, keys: Range<usize>) -> Result<(), Failures> {
-    let value = "x".repeat(1_000);
+    let value = Noise(1_000);
     for first in keys.step_by(100) {
         let writes = (first..first + 100).map(|key| (format!("SET filled:{key} {value}"), "OK".to_owned()));
         connection.expect(writes.collect())?;

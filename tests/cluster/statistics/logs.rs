@@ -4,6 +4,7 @@ use super::{PATIENCE, info, keys_headed_by, number, pipeline, settled_mesh};
 use crate::client::{Client, Reply};
 use crate::mesh::until;
 use crate::pinned::{ask, connect, expect, plan, start};
+use crate::values::Noise;
 
 /// The name of each logged command, newest first.
 fn logged(client: &mut Client, kind: &str) -> Vec<String> {
@@ -72,7 +73,7 @@ fn memory_doctor_reports_a_node_near_its_limit() {
     let mesh = start(plan(1, 1).with("KEYVAL__COMMANDLOG__SLOWER_THAN", "2s"));
     let mut client = connect(&mesh.nodes[0].client, 0);
     expect(&mut client, &[("CONFIG GET slowlog-log-slower-than", "[slowlog-log-slower-than 2000000]")]);
-    pipeline(&mut client, (0..200).map(|number| format!("SET k{number} {}", "v".repeat(10_000))));
+    pipeline(&mut client, (0..200).map(|number| format!("SET k{number} {}", Noise(10_000))));
     assert!(!ask(&mut client, "MEMORY DOCTOR").contains("Near the limit"));
     expect(&mut client, &[("CONFIG SET maxmemory 2000000", "OK")]);
     until("the limit is reported", PATIENCE, || ask(&mut client, "MEMORY DOCTOR").contains("writes fail with OOM"));

@@ -9,6 +9,7 @@ use crate::operations::{PATIENCE, small, start, tool, wall_ms};
 use crate::rdb::connect;
 use crate::rdb::data::{repeat, run};
 use crate::shards::until_settled;
+use crate::values::Noise;
 
 fn until_event(mesh: &Mesh, text: &str) {
     let has_text = |event: &serde_json::Value| event["text"].as_str().is_some_and(|it| it.contains(text));
@@ -28,7 +29,7 @@ fn a_restore_on_a_full_node_displaces_no_flushed_key_that_it_has_not_saved() {
     let at = &mesh.nodes[0].client;
     let client = &mut connect(at);
     for number in 0..120 {
-        run(client, &format!("MSET user:{number} {0} order:{number} {0}", "x".repeat(50_000)));
+        run(client, &format!("MSET user:{number} {0} order:{number} {0}", Noise(50_000)));
     }
     run(client, "FLUSHALL");
     restore(&mesh, "--flushed --match user:*").failed_with("some of the 120 other flushed keys");
@@ -65,7 +66,7 @@ fn a_change_of_the_dictionary_right_after_a_flush_displaces_no_flushed_key() {
     let client = &mut connect(at);
     for round in 0..3 {
         for number in 0..240 {
-            run(client, &format!("SET user:{number} {}", "x".repeat(50_000)));
+            run(client, &format!("SET user:{number} {}", Noise(50_000)));
         }
         // `INFO` brings the count of memory up to date, and a new script changes the dictionary.
         run(client, &format!("INFO memory\nFLUSHALL\nSCRIPT LOAD return({round})"));

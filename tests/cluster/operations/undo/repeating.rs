@@ -10,6 +10,7 @@ use crate::operations::{PATIENCE, small, start, tool};
 use crate::rdb::connect;
 use crate::rdb::contents::{assert_same, contents};
 use crate::rdb::data::{repeat, run};
+use crate::values::Noise;
 
 fn old_keys() -> String {
     let others = "HSET user a 1 b 2\nSET session 1\nJSON.SET doc $ [1]\nBF.ADD seen a\nSET invoice 7000";
@@ -107,7 +108,7 @@ fn the_run_after_a_killed_one_writes_no_key_that_it_cannot_account_for() {
 fn keys_that_the_first_run_has_lost_to_eviction_do_not_count_as_restored() {
     let mesh = start(small(1));
     let client = &mut connect(&mesh.nodes[0].client);
-    (0..100).for_each(|number| run(client, &format!("SET key:{number} {}", "x".repeat(100_000))));
+    (0..100).for_each(|number| run(client, &format!("SET key:{number} {}", Noise(100_000))));
     let backup = mesh.folder().join("backup").display().to_string();
     tool(&mesh.nodes[0].client, &["ctl", "backup", &backup]).unwrap();
     run(client, "FLUSHALL\nCONFIG SET maxmemory-policy allkeys-lru maxmemory 5mb");
