@@ -16,6 +16,7 @@ const LAYERS: &[&str] = &[
     "supervisor",
     "drained",
     "rejoin",
+    "plain_size",
     "preflight",
     "memory_guard",
     "process",
