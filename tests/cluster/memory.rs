@@ -22,7 +22,9 @@ fn mesh(policy: &str) -> Mesh {
 
 /// Writes keys of 1 KiB, of which the first `lasting` have no expiry. Returns the acknowledged key numbers and the errors.
 fn write(client: &mut Client, lasting: usize) -> (Vec<usize>, Vec<String>) {
-    let (value, mut taken, mut refused) = (Noise(1_000), Vec::new(), Vec::new());
+    let value = Noise(1_000);
+    let mut taken = Vec::new();
+    let mut refused = Vec::new();
     for first in (0..KEYS).step_by(PIPELINE_DEPTH) {
         for key in first..first + PIPELINE_DEPTH {
             let name = format!("k{key}");

@@ -185,7 +185,8 @@ fn database_zero_is_pinned_and_unpinned_with_its_keys() {
 fn a_pinned_database_may_fill_the_memory_of_all_workers() {
     const MAX: usize = 12 << 20;
     let mesh = start(plan(1, 1).with("KEYVAL__MEMORY__MAX", "12MiB"));
-    let (mut client, value) = (connect(&mesh.nodes[0].client, 1), Noise(16 << 10));
+    let mut client = connect(&mesh.nodes[0].client, 1);
+    let value = Noise(16 << 10);
     let mut set = |key: usize| ask(&mut client, &format!("SET {key} {value}"));
     let stored = (0..2 * MAX / value.0).take_while(|key| set(*key) == "OK").count() * value.0;
     assert!((MAX * 9 / 10..MAX * 21 / 20).contains(&stored), "{stored} of {MAX} bytes");

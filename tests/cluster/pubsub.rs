@@ -183,7 +183,8 @@ fn evictions_are_notified() {
     let mesh = start(plan(1, 1).with("KEYVAL__MEMORY__MAX", "16MiB").with("KEYVAL__MEMORY__POLICY", "allkeys-lru"));
     notify(&mesh, "Ee");
     let mut subscriber = subscribe(&mesh.nodes[0].client, "SUBSCRIBE __keyevent@0__:evicted");
-    let (mut writer, value) = (mesh.client(0), Noise(100_000));
+    let mut writer = mesh.client(0);
+    let value = Noise(100_000);
     (0..400).for_each(|number| drop(ask(&mut writer, &format!("SET k{number} {value}"))));
     assert_eq!(ask(&mut writer, &format!("EXISTS {}", next_payload(&mut subscriber))), "0");
 }

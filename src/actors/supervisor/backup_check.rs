@@ -62,7 +62,8 @@ impl Checker {
         let is_in_directory = !backup.location.contains("://");
         let mut earlier_keys = 0;
         while !self.replacements.is_closed() {
-            let (node, gateways) = (self.node.clone(), self.gateways.clone());
+            let node = self.node.clone();
+            let gateways = self.gateways.clone();
             let connect = Arc::new(move || gateway::connect_internal(&node, &gateways));
             let Finding { fault, mesh_keys } = check::run(&backup.location, connect, is_provisional).await;
             let may_replace = self.last_replacement.is_none_or(|time| time.elapsed() >= MIN_REPLACEMENT_INTERVAL);

@@ -58,7 +58,8 @@ fn an_endless_script_is_stopped_while_other_keys_are_served() {
 #[test]
 fn full_memory_refuses_a_growing_transaction_whole_and_allows_one_that_frees() {
     let mesh = start(plan(1, 1).with("KEYVAL__MEMORY__MAX", "8MiB").with("KEYVAL__NODE__WORKERS", "1"));
-    let (client, value) = (&mut connect(&mesh, 0), Noise(100_000));
+    let client = &mut connect(&mesh, 0);
+    let value = Noise(100_000);
     expect(client, &[("MSET c 1 d 1", "OK")]);
     let is_refused =
         |number: &u32| matches!(client.ask(&["SET", &format!("k{number}"), &value.to_string()]), Ok(Reply::Error(_)));

@@ -42,7 +42,9 @@ fn put(mesh: &mut Mesh, number: usize, vector: &Vector) {
 }
 
 fn distance(metric: &str, left: &Vector, right: &Vector) -> f64 {
-    let (mut product, mut left_square, mut right_square) = (0.0, 0.0, 0.0);
+    let mut product = 0.0;
+    let mut left_square = 0.0;
+    let mut right_square = 0.0;
     for (a, b) in left.iter().zip(right).map(|(a, b)| (f64::from(*a), f64::from(*b))) {
         product += a * b;
         left_square += a * a;

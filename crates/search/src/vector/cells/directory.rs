@@ -18,7 +18,7 @@ pub(super) struct Directory {
     bytes: usize,
 }
 
-/// A page is written anew when one of its cells opens or closes, around the mean of their centres.
+/// A page is rewritten when one of its cells opens or closes, around the mean of their centres.
 /// So the directory follows the data, wherever that moves.
 #[derive(Debug, Default)]
 struct Page {
