@@ -145,7 +145,7 @@ fn the_evictions_of_a_cache_in_another_database_do_not_fail_a_restore() {
     let restored = thread::scope(|scope| {
         let restoring = scope.spawn(|| restore(&mesh, &format!("{backup} --keep-existing")));
         for number in (0..).take_while(|_| !restoring.is_finished()) {
-            let _ = client.call(&["SET", &format!("page:{number}"), &"x".repeat(100_000)]);
+            let _ = client.call(&["SET", &format!("page:{number}"), &Noise(100_000).to_string()]);
         }
         restoring.join().expect("no panic").succeeded()
     });
