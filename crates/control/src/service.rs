@@ -171,7 +171,8 @@ pub fn obstacles(
     if published.commander.is_none() && !is_serving {
         obstacles.push("no commander is known".into());
     }
-    if known_poor_links(dictionary, problems).is_isolated(me) && !planted::is(Bug::HealthByCauses) {
+    let needs_peers = || dictionary.chains.iter().any(|chain| chain.serving().any(|replica| replica.node != me));
+    if known_poor_links(dictionary, problems).is_isolated(me) && needs_peers() && !planted::is(Bug::HealthByCauses) {
         obstacles.push("this node has no usable link to most others".into());
     }
     obstacles
