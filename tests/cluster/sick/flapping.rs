@@ -16,14 +16,14 @@ fn heads(mesh: &Mesh, at: usize) -> Vec<u64> {
     nodes["nodes"].as_array().expect("a list of nodes").iter().filter_map(|node| node["heads"].as_u64()).collect()
 }
 
-/// Cuts the link between two nodes for one second in three. The commander is the first of them if `cuts_commander`.
+/// Cuts the link between two replicas for one second in three. The commander is one of them if `cuts_commander`.
 fn flap(cuts_commander: bool) {
     let mesh = Mesh::of(Plan::of(NODES, 2).spread().hasty().with_fixed_heads().with_faults(1));
     mesh.until_settled(0, TIMEOUT);
     let (commander, _) = mesh.commander(&[0, 1, 2, 3, 4]);
-    let others = mesh.others(commander);
-    let ends = [if cuts_commander { commander } else { others[0] }, others[1]];
-    let observer = others[2];
+    let mut chains = (0..1_000).map(|number| mesh.holders(0, &format!("key:{number}")));
+    let ends = chains.find(|chain| chain.contains(&commander) == cuts_commander).expect("there is such a chain");
+    let observer = (0..NODES).find(|node| !ends.contains(node)).expect("a chain has two nodes");
     let writer = Writer::start(mesh.client(observer));
 
     // A round is a period of the link in which heads have moved.

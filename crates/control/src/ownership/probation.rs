@@ -182,6 +182,8 @@ impl LeaderState {
         let failing: BTreeSet<Link> = Avoidance::poor_links(liveness.links())
             .map(|(link, _)| link)
             .chain(liveness.partitions(now, timing))
+            // No chain uses an avoided link, so only its checks show that it still fails for moments.
+            .chain(self.link_probations.distrusted().filter(|(one, other)| liveness.is_doubted(*one, *other)))
             .collect();
         let known = self.link_probations.records.len();
         self.link_probations.retain(is_to_blame);
