@@ -52,8 +52,8 @@ impl Bounds {
 /// The clients of one node, and the reads with which the node checks its own health.
 pub(super) struct Observer {
     pub host: Host,
-    /// Whether a link of this node may lose messages for good. These few clients may then succeed
-    /// although others would fail, with other keys or longer values.
+    /// Whether a link of this node may lose messages, or be too slow for a lease. These few clients
+    /// may then succeed although others would fail, with other keys or longer values.
     pub has_faulty_link: bool,
     clients: Vec<Writer>,
     totals: Outcomes,

@@ -173,7 +173,11 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Si
     let running = world.hosts().filter(|host| world.places[host.0].node.is_some());
     let mut observers: Vec<Observer> = running.map(|host| Observer::new(world, host, &mut nemesis.random)).collect();
     for observer in observers.iter_mut().filter(|it| it.host == victim || others.contains(&it.host)) {
-        observer.has_faulty_link = matches!(sickness, Sickness::Faulty);
+        observer.has_faulty_link = match sickness {
+            Sickness::Faulty => true,
+            Sickness::Distant => observer.host == victim,
+            _ => false,
+        };
     }
     while world.now() < end && world.checkers.violation().is_none() {
         for observer in &mut observers {
