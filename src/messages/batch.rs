@@ -27,7 +27,7 @@ pub struct CommandBatch {
     pub database: u8,
     /// Whether the replies are encoded in RESP3 rather than RESP2.
     pub is_resp3: bool,
-    /// Always false. A head of 0.5.0 requires the field.
+    /// Always false. A head of 0.6.0 requires the field.
     pub counts_lookups: bool,
     /// The commands as the client sent them: complete RESP arrays, concatenated.
     pub commands: Bytes,

@@ -18,7 +18,7 @@ use crate::upgrade::{assert_exits_with, replace};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
 const CLIENTS: usize = 16;
-const ADVICE: &str = "upgrade all nodes to 0.5.0 first. Or stop all nodes";
+const ADVICE: &str = "upgrade all nodes to 0.6.0 first. Or stop all nodes";
 
 fn until_level(mesh: &Mesh, level: FeatureLevel) {
     until_every(POLL, &format!("the mesh is at feature level {level}"), TIMEOUT, || {
@@ -162,9 +162,15 @@ fn a_mesh_of_0_4_0_needs_a_full_stop() {
 }
 
 #[test]
+#[ignore = "weekly: make test-weekly"]
+fn a_mesh_of_0_5_0_needs_a_full_stop() {
+    assert_needs_a_full_stop(V0_5);
+}
+
+#[test]
 #[ignore = "upgrade: make test-long"]
-fn a_node_exits_beside_0_5_0_while_an_absent_node_holds_the_mesh_at_level_10() {
-    let mut mesh = start_fixture(&V0_5.binary(), "0.3.0", 2);
+fn a_node_exits_beside_0_6_0_while_an_absent_node_holds_the_mesh_at_level_11() {
+    let mut mesh = start_fixture(&V0_6.binary(), "0.3.0", 2);
     assert_eq!(counter(&mesh, "counter"), 42);
     replace(&mut mesh, 1, &PathBuf::from(binary()));
     assert_exits_with(&mut mesh, 1, ADVICE);

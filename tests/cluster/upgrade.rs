@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::backup::verify;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::releases::{Release, V0_1, V0_5, V0_6};
+use crate::releases::{Release, V0_1, V0_6};
 use crate::shift::{Bell, Shift};
 
 const NODES: usize = 3;
@@ -194,12 +194,6 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
 #[ignore = "upgrade: make test-long"]
 fn a_mesh_of_0_6_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_6);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_5_0_is_upgraded_node_by_node_without_losing_a_write() {
-    assert_upgrades_without_losing_a_write(V0_5);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use keyval_types::{FeatureLevel, RangeId};
 
 use super::fan_out::Reach;
 
-/// Knows which ranges may share a request.
+/// Divides ranges into runs, by the shards of a dictionary. Without one, each range is a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Runs<'a>(Option<&'a Dictionary>);
 
@@ -28,7 +28,7 @@ impl<'a> Runs<'a> {
 
     /// The runs by a dictionary. There are none while keys move, because each range then checks its own.
     pub fn of(dictionary: Option<&'a Dictionary>) -> Self {
-        Self(dictionary.filter(|it| it.feature_level() >= FeatureLevel::RANGE_RUNS && !it.groups().is_moving()))
+        Self(dictionary.filter(|it| !it.groups().is_moving()))
     }
 
     /// Whether a run may have several ranges.

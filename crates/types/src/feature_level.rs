@@ -123,7 +123,7 @@ impl FeatureLevel {
     /// The level of the previous release, which is the lowest at which a mesh serves. A commander
     /// raises an older mesh to it before anything else.
     #[doc(hidden)]
-    pub const OLDEST_LIVE: Self = Self(11);
+    pub const OLDEST_LIVE: Self = Self(12);
 
     /// Adds the parameter `redis-version` and the compatibility 0.5. It arrived together with the levels above.
     #[doc(hidden)]

@@ -181,8 +181,7 @@ impl Heartbeat {
 
     /// Checks each link, and starts the next measurements. Runs once per heartbeat interval.
     pub(super) fn check_links(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
-        let level = self.published.as_ref().map(|published| published.dictionary.feature_level());
-        if level < Some(FeatureLevel::PARTIAL_FAILURES) || planted::is(Bug::LinksUnjudged) {
+        if self.published.is_none() || planted::is(Bug::LinksUnjudged) {
             return;
         }
         let Some(checks) = &mut self.link_checks else { return };

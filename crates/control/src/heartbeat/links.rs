@@ -77,7 +77,7 @@ impl Heartbeat {
                 peer.reconnecting_until = now + reconnect_time(timing);
             }
             peer.link_down_since = is_down.then(|| peer.link_down_since.unwrap_or(now));
-            // From feature level 12, the probes of `link_quality` keep a sound link from falling silent.
+            // The probes of `link_quality` keep a sound link from falling silent.
             if is_probed && now.since(peer.silent_since()) >= timing.heartbeat_interval() * PROBE_AFTER_INTERVALS {
                 effects.push(send(node, LivenessMessage::Probe(0)));
             }

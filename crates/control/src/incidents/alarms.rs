@@ -1,4 +1,4 @@
-//! Decides which flushes, and which problems in a node's status, become incidents.
+//! Decides which problems in a node's status become incidents.
 //!
 //! Every problem that makes `keyval ctl status` fail does, so a new one needs no entry here. The
 //! reports have the form of the `detector`'s: at the start, every minute, and at the end.
@@ -37,12 +37,6 @@ const NODE_PROBLEMS: [&str; 13] = [
 /// wait twice as long, so that they report only what the commander does not see.
 const PROBLEM_DELAY_MS: u64 = 5_000;
 
-/// Flushes that follow each other within this time are one episode.
-pub(super) const FLUSH_QUIET_MS: u64 = 60_000;
-
-/// Changed figures of flushes are reported at most this often.
-const FLUSH_UPDATE_MS: u64 = 5_000;
-
 /// Whether an operator must hear of a problem.
 pub fn is_alarming(problem: &Problem) -> bool {
     problem.grave || ALARMING_NOTES.contains(&problem.code.as_str())
@@ -61,39 +55,28 @@ pub fn is_explained(problem: &Problem, incidents: &[IncidentStatus]) -> bool {
     incidents.iter().any(|incident| incident.state != State::Closed && explains(incident))
 }
 
-/// What flushes have done to a node's replicas below feature level 12.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FlushedKeys {
-    /// The keys that they have deleted from ranges that the node headed, since it started.
-    pub total: u64,
-    /// The Unix time at which the node gives up the oldest flushed keys. None if it keeps none.
-    pub undoable_until_ms: Option<u64>,
-}
-
-/// One node's episodes of problems and flushes.
+/// One node's episodes of problems.
 #[derive(Debug)]
 pub(super) struct Alarms {
     node: NodeId,
     /// By the problem's code.
     problems: BTreeMap<String, Episode>,
-    flush: Option<Episode>,
-    flushed_total: u64,
 }
 
 #[derive(Debug)]
 struct Episode {
     /// What would be reported now.
     state: Disturbance,
-    /// What was reported last, and when.
-    reported: Option<(u64, Disturbance)>,
+    /// When the episode was last reported.
+    reported_ms: Option<u64>,
 }
 
 impl Episode {
-    fn begin(node: NodeId, symptom: Symptom, now_ms: u64) -> Self {
+    fn begin(node: NodeId, now_ms: u64) -> Self {
         let state = Disturbance {
             node,
             number: 0,
-            symptom,
+            symptom: Symptom::Problem,
             began_ms: now_ms,
             last_ms: now_ms,
             is_over: false,
@@ -103,38 +86,32 @@ impl Episode {
             problem: None,
             undoable_until_ms: None,
         };
-        Self { state, reported: None }
+        Self { state, reported_ms: None }
     }
 
-    /// The report, unless the previous one is younger than `interval_ms`.
-    fn report_every(&mut self, interval_ms: u64, now_ms: u64) -> Option<Disturbance> {
-        if self.reported.as_ref().is_some_and(|(at_ms, _)| now_ms.abs_diff(*at_ms) < interval_ms) {
+    /// The report, unless the previous one is recent.
+    fn report_if_due(&mut self, now_ms: u64) -> Option<Disturbance> {
+        if self.reported_ms.is_some_and(|at_ms| now_ms.abs_diff(at_ms) < UPDATE_INTERVAL_MS) {
             return None;
         }
-        self.reported = Some((now_ms, self.state.clone()));
+        self.reported_ms = Some(now_ms);
         // The incident counts as open for as long as its last report is recent.
         Some(Disturbance { last_ms: now_ms, ..self.state.clone() })
     }
 
     /// The last report, if there was a first.
     fn end(self) -> Option<Disturbance> {
-        self.reported.is_some().then_some(Disturbance { is_over: true, undoable_until_ms: None, ..self.state })
+        self.reported_ms.is_some().then_some(Disturbance { is_over: true, ..self.state })
     }
 }
 
 impl Alarms {
     pub fn new(node: NodeId) -> Self {
-        Self { node, problems: BTreeMap::new(), flush: None, flushed_total: 0 }
+        Self { node, problems: BTreeMap::new() }
     }
 
     /// Takes a reading, and returns the reports that are due. They have no numbers yet.
     pub fn step(&mut self, reading: &Reading) -> Vec<Disturbance> {
-        let mut reports = self.watch_problems(reading);
-        reports.extend(self.watch_flushes(reading));
-        reports
-    }
-
-    fn watch_problems(&mut self, reading: &Reading) -> Vec<Disturbance> {
         let now_ms = reading.wall_ms;
         let delay_ms = if reading.is_commander { PROBLEM_DELAY_MS } else { 2 * PROBLEM_DELAY_MS };
         let mut earlier = std::mem::take(&mut self.problems);
@@ -142,39 +119,20 @@ impl Alarms {
         for (problem, is_explained) in &reading.problems {
             let known = earlier.remove(&problem.code);
             // The incident that explains a reported problem may be this node's own.
-            let is_reported = known.as_ref().is_some_and(|episode| episode.reported.is_some());
+            let is_reported = known.as_ref().is_some_and(|episode| episode.reported_ms.is_some());
             if self.problems.contains_key(&problem.code) || *is_explained && !is_reported {
                 continue;
             }
-            let mut episode = known.unwrap_or_else(|| Episode::begin(self.node, Symptom::Problem, now_ms));
+            let mut episode = known.unwrap_or_else(|| Episode::begin(self.node, now_ms));
             episode.state.last_ms = now_ms;
             episode.state.problem = Some(problem.clone());
             if now_ms.abs_diff(episode.state.began_ms) >= delay_ms {
-                reports.extend(episode.report_every(UPDATE_INTERVAL_MS, now_ms));
+                reports.extend(episode.report_if_due(now_ms));
             }
             self.problems.insert(problem.code.clone(), episode);
         }
         reports.extend(earlier.into_values().filter_map(Episode::end));
         reports
-    }
-
-    fn watch_flushes(&mut self, reading: &Reading) -> Option<Disturbance> {
-        let now_ms = reading.wall_ms;
-        let FlushedKeys { total, undoable_until_ms } = reading.flushed;
-        let deleted = total.saturating_sub(std::mem::replace(&mut self.flushed_total, total));
-        if deleted > 0 || undoable_until_ms.is_some() {
-            let episode = self.flush.get_or_insert_with(|| Episode::begin(self.node, Symptom::Flush, now_ms));
-            episode.state.count += deleted;
-            episode.state.last_ms = if deleted > 0 { now_ms } else { episode.state.last_ms };
-        }
-        let episode = self.flush.as_mut()?;
-        episode.state.undoable_until_ms = undoable_until_ms;
-        if undoable_until_ms.is_none() && now_ms.abs_diff(episode.state.last_ms) > FLUSH_QUIET_MS {
-            episode.state.last_ms = now_ms;
-            return self.flush.take()?.end();
-        }
-        let has_changed = episode.reported.as_ref().is_some_and(|(_, reported)| *reported != episode.state);
-        episode.report_every(if has_changed { FLUSH_UPDATE_MS } else { UPDATE_INTERVAL_MS }, now_ms)
     }
 }
 
@@ -216,17 +174,5 @@ mod tests {
         assert!(all.iter().all(|(_, report)| report.problem == Some(problem("backup-overdue", true))));
         let times: Vec<_> = all.iter().map(|(second, report)| (*second, report.is_over)).collect();
         assert_eq!(times, [(15, false), (75, false), (100, true)]);
-    }
-
-    #[test]
-    fn repeated_flushes_are_one_episode_that_lasts_while_they_can_be_undone() {
-        let all = reports(|second, reading| {
-            reading.flushed.total = second.min(200) / 20 * 7;
-            reading.flushed.undoable_until_ms = (20..800).contains(&second).then_some(800_000);
-        });
-        assert!(all.iter().all(|(_, report)| report.began_ms == 20_000));
-        let ends: Vec<_> = all.iter().filter(|(_, report)| report.is_over).map(|(at, it)| (*at, it.count)).collect();
-        assert_eq!(ends, [(800, 70)]);
-        assert!(all.len() < 25, "{} reports", all.len());
     }
 }

@@ -10,7 +10,7 @@ use keyval_messages::node::report::{Disturbance, Offender, Symptom, Worst};
 use keyval_messages::status::Problem;
 use keyval_types::NodeId;
 
-use super::alarms::{Alarms, FlushedKeys};
+use super::alarms::Alarms;
 
 pub(super) const UPDATE_INTERVAL_MS: u64 = 60_000;
 
@@ -61,8 +61,6 @@ pub struct Reading {
     pub problems: Vec<(Problem, bool)>,
     /// Whether the node is the commander.
     pub is_commander: bool,
-    /// What flushes have done to the node's replicas.
-    pub flushed: FlushedKeys,
 }
 
 /// One command. The names are shortened and escaped.

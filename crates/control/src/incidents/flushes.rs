@@ -1,4 +1,4 @@
-//! The incidents of flushes, from feature level 12.
+//! The incidents of flushes.
 //!
 //! The node that receives a flush knows its client, and the heads know how many keys it has deleted.
 //! Both report that, the heads a moment later. A deletion belongs to the command nearest in time.
@@ -17,10 +17,12 @@ use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::Kind;
-use super::alarms::FLUSH_QUIET_MS;
 use super::detector::UPDATE_INTERVAL_MS;
 use super::report::{FlushStatus, IncidentStatus};
 use super::wording::{counted, undo_advice};
+
+/// The incident of a flush stays open for at least this long.
+const FLUSH_QUIET_MS: u64 = 60_000;
 
 /// A deletion that is further than this from any command has an unknown client.
 const MAX_COMMAND_DISTANCE_MS: u64 = 10_000;

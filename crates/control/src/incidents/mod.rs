@@ -10,8 +10,8 @@
 //! - An event belongs to at most one incident.
 //! - From feature level 10, what clients suffer without a failure is a `disturbance`, which each node's `detector` reports.
 //! - A spread that the mesh has decided on is an incident of its own, and so is its announcement.
-//! - From feature level 11, flushes and the problems in status are reported in the same way (`alarms`).
-//! - From feature level 12, `flushes` tells one flush from another.
+//! - The problems in status are reported in the same way (`alarms`).
+//! - `flushes` tells one flush from another.
 //! - Failures and changes each have their own size limit, and events displace neither.
 //!
 //! These rules are part of the state machine: builds that differ in them show different incidents.
@@ -47,7 +47,7 @@ use keyval_messages::node::report::{Disturbance, FlushReport, Report, Symptom};
 use keyval_messages::ownership::{Cause, Command, MemberState, SetChain};
 use keyval_types::{FeatureLevel, NodeId, Term};
 
-pub use alarms::{FlushedKeys, is_alarming, is_explained};
+pub use alarms::{is_alarming, is_explained};
 pub use detector::{Detector, Reading, Sample};
 pub use incident::{Kind, Losses, Outcome};
 pub use keyval_messages::node::Trigger;

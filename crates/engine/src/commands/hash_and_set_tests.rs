@@ -7,7 +7,7 @@ use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_types::{FeatureLevel, Now};
 
-use super::{Executed, Options, execute, execute_with};
+use super::{Executed, execute};
 use crate::keyspace::Keyspace;
 use crate::keyspace::readers::{level_of, unpack_changes};
 
@@ -327,16 +327,6 @@ fn a_small_hash_stays_packed_when_its_fields_expire() {
     store.wall_ms -= 10;
     assert_eq!(store.text("EXISTS user:3 user:4"), "0");
     assert_eq!([9, 10].map(|number| store.integer(&format!("HLEN user:{number}"))), [1, 3]);
-}
-
-#[test]
-fn a_mesh_below_level_12_unpacks_a_hash_whose_field_expires() {
-    let mut keyspace = Store::with_elements(3).keyspace;
-    let options = Options { level: FeatureLevel(11), ..Options::default() };
-    let arguments = ["HEXPIRE", "h", "100", "FIELDS", "1", "e0"].map(Bytes::from);
-    let changes = execute_with(options, &mut keyspace, Now::default(), &arguments).changes;
-    assert_eq!(changes.len(), 5);
-    assert!(changes.iter().all(|change| level_of(change.into()) <= FeatureLevel(11)));
 }
 
 #[test]

@@ -119,10 +119,8 @@ impl Coordinator {
         let Some(division) = self.links.divide(reads.iter().map(|(_, request)| request), true) else {
             return self.begin_all(reads);
         };
-        let has_level =
-            self.links.dictionary.as_ref().is_some_and(|it| it.feature_level() >= FeatureLevel::SNAPSHOT_LOOKUPS);
         let snapshot = Snapshot {
-            counts_lookups: has_level && !reads[0].1.write,
+            counts_lookups: !reads[0].1.write,
             reads,
             groups: self.links.groups(),
             streaks: smallvec![0; division.parts()],

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use keyval_control::dictionary::Shard;
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::ownership::Chain;
@@ -152,7 +153,7 @@ impl Store {
     pub(super) fn unloaded_ranges(&self, shard: &Shard, chain: &Chain) -> Vec<(RangeId, Stamp)> {
         let joins = &self.pending_joins;
         let is_joiner = chain.replica(self.config.me, self.config.incarnation).is_some_and(|it| !it.state.serves());
-        if !is_joiner || !joins.by_shard.contains_key(&shard.id()) || !self.shared.keeps_old_copies() {
+        if !is_joiner || !joins.by_shard.contains_key(&shard.id()) || planted::is(Bug::OldCopyDropped) {
             return Vec::new();
         }
         let unloaded = shard.ranges().iter().filter(|range| self.replicas.shard(**range).is_none());

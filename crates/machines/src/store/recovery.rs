@@ -7,6 +7,7 @@ use super::{Effect, Store, chain_of};
 use crate::chain::{Context, ShardReplica};
 use keyval_control::dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::ArchivedCopy;
 use keyval_types::{Epoch, Instant, Now, RangeId, Stamp};
 
@@ -106,7 +107,7 @@ impl Store {
         if cancelled.is_empty() {
             return;
         }
-        if !self.shared.keeps_old_copies() {
+        if planted::is(Bug::OldCopyDropped) {
             cancelled.iter().for_each(|range| self.shared.archive.forget(*range, now.instant, &self.limits));
         }
         effects.push(Effect::CancelRecall(cancelled.clone()));

@@ -54,7 +54,7 @@ impl World {
         let node = self.places[from.0].node.as_ref()?;
         let (me, _) = node.me();
         let store = node.store_of(range);
-        if store.chain(range)?.epoch != epoch || store.dictionary()?.feature_level() < FeatureLevel::PARTIAL_FAILURES {
+        if store.chain(range)?.epoch != epoch {
             return None;
         }
         let joiner = if frame.is_bulk() { to } else { me };

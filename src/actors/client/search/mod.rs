@@ -160,10 +160,6 @@ impl Searcher {
     async fn create(&self, arguments: &[Bytes]) -> Result<Reply, Reply> {
         let definition = parse_definition(arguments).map_err(|error| refusal(&error))?;
         self.permissions.check(&[&definition], KeyAccess::READ)?;
-        if definition.is_chinese() {
-            let level = self.dictionary()?.require_feature_level(FeatureLevel::CHINESE_INDEXES);
-            level.map_err(|why| Reply::error(format!("ERR LANGUAGE chinese {why}")))?;
-        }
         let canonical = definition.to_arguments();
         definitions::commit(&self.node, self.database, IndexEdit::Create(canonical.clone())).await?;
         // The tools send canonical arguments, to copy an index whose keys may arrive later.

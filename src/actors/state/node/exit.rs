@@ -100,7 +100,7 @@ impl Node {
         }
         self.fail(format!(
             "an older release is running in this mesh, below feature level {}. Start this node's previous release again, \
-             and upgrade all nodes to 0.5.0 first. Or stop all nodes, and then start them with this release",
+             and upgrade all nodes to 0.6.0 first. Or stop all nodes, and then start them with this release",
             FeatureLevel::OLDEST_LIVE
         ));
     }

@@ -5,18 +5,16 @@ use std::time::Duration;
 
 use actix_rt::time::sleep;
 use keyval_commands::mesh;
-use keyval_control::incidents::{Detector, FlushedKeys, Reading, is_alarming, is_explained};
+use keyval_control::incidents::{Detector, Reading, is_alarming, is_explained};
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Disturbance, Report};
 use keyval_messages::status::Problem;
-use keyval_types::FeatureLevel;
 use tokio::sync::mpsc::{self, Receiver};
 
 use super::incidents;
 use crate::actors::client::admin::{send_order, with_view};
 use crate::actors::state::node::Node;
-use crate::actors::store::flushed;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -28,7 +26,6 @@ pub(super) async fn run(node: Arc<Node>) {
     let (reports, waiting) = mpsc::channel(MAX_WAITING);
     actix_rt::spawn(send(node.clone(), waiting));
     let mut detector = Detector::new(node.me.id, node.now().wall_ms);
-    let mut flushed_keys = FlushedKeys::default();
     while !node.is_closing() {
         let due = node.now().instant + INTERVAL;
         sleep(INTERVAL).await; // polling interval
@@ -36,7 +33,6 @@ pub(super) async fn run(node: Arc<Node>) {
         let published = node.published();
         let is_mesh_paused = published.as_ref().is_some_and(|it| it.dictionary.paused.is_some());
         let client_pause = node.clients.pause.mode(now.instant).map(|_| "CLIENT PAUSE");
-        count_flushes(&node, &mut flushed_keys);
         let reading = Reading {
             wall_ms: now.wall_ms,
             errors: node.clients.errors(),
@@ -44,7 +40,6 @@ pub(super) async fn run(node: Arc<Node>) {
             frozen_ms: now.instant.since(due).as_millis() as u64,
             problems: alarming_problems(&node),
             is_commander: node.is_commander(),
-            flushed: flushed_keys,
             ..node.activity.samples.take()
         };
         let level = published.map(|it| it.dictionary.feature_level());
@@ -52,18 +47,6 @@ pub(super) async fn run(node: Arc<Node>) {
             let _ = reports.try_send(report);
         }
     }
-}
-
-/// Below feature level 12, all flushes that follow each other are one disturbance.
-fn count_flushes(node: &Node, flushed_keys: &mut FlushedKeys) {
-    flushed_keys.undoable_until_ms = None;
-    let Some(published) = node.observed().filter(|it| it.dictionary.feature_level() < FeatureLevel::ALERTS) else {
-        return;
-    };
-    let deletions = node.flush_news.take_deletions(node.now().instant, node.me.id, &published.dictionary);
-    flushed_keys.total += deletions.iter().map(|deletion| deletion.keys).sum::<u64>();
-    let kept = flushed::kept(node);
-    flushed_keys.undoable_until_ms = kept.times_ms.first().map(|wall_ms| wall_ms.saturating_add(kept.keep_ms));
 }
 
 /// Each with whether an incident explains it already.

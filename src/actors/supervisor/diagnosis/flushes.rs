@@ -1,4 +1,4 @@
-//! Reports this node's part in flushes to the commander, from feature level 12.
+//! Reports this node's part in flushes to the commander.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,6 @@ use actix_rt::time::sleep;
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{FlushReport, KeptFlushes, Report};
-use keyval_types::FeatureLevel;
 
 use crate::actors::client::admin::send_order;
 use crate::actors::state::node::Node;
@@ -24,7 +23,7 @@ pub(super) async fn run(node: Arc<Node>) {
     while !node.is_closing() {
         sleep(INTERVAL).await; // polling interval
         let commands = node.flush_news.take_commands();
-        let Some(published) = node.observed().filter(|it| it.dictionary.feature_level() >= FeatureLevel::ALERTS) else {
+        let Some(published) = node.observed() else {
             continue;
         };
         let deletions = node.flush_news.take_deletions(node.now().instant, node.me.id, &published.dictionary);

@@ -10,7 +10,7 @@ use keyval_commands::{Work, lookup};
 use keyval_control::service::{Outcomes, ServiceMonitor};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::ErrorCode;
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::actors::runtime::mailbox::offer;
@@ -30,7 +30,7 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut monitor = ServiceMonitor::new(node.now().instant);
     while !node.is_closing() {
         let timing = node.timing();
-        match node.adopted().filter(|it| it.dictionary.feature_level() >= FeatureLevel::PARTIAL_FAILURES) {
+        match node.adopted() {
             Some(published) => {
                 actix_rt::spawn(read(node.clone(), monitor.next_reads(&published.dictionary), report.clone()));
                 let totals = client_outcomes(&node, &data_commands);

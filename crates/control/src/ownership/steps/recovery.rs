@@ -102,10 +102,6 @@ impl StepContext<'_> {
         let Some(&Replica { node, incarnation, .. }) = chain.holders.last().filter(is_candidate) else {
             return Ok(None);
         };
-        // Below this level, a joiner may drop the copy that it has offered.
-        if self.dictionary.feature_level() < FeatureLevel::PARTIAL_FAILURES {
-            return Ok(None);
-        }
         let candidates: Vec<_> = former.into_iter().chain([node]).map(|node| (node, CopyExtent::Unknown)).collect();
         let newest = self.search_copies(shard, chain, &candidates)?.newest;
         let offered = self.reports.reported_copy(shard, chain.epoch, NodeIncarnation { node, incarnation });

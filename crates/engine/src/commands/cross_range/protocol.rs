@@ -79,7 +79,7 @@ pub enum Step {
     Export {
         /// The key to export.
         key: Bytes,
-        /// Always false. A head of 0.5.0 requires the field.
+        /// Always false. A head of 0.6.0 requires the field.
         with_value: bool,
     },
     /// Returns the stored records of every key in the range.

@@ -225,9 +225,6 @@ impl<'t, 'a> Editor<'t, 'a> {
     fn fits_packed(&self, element: Element<'_>, is_new: bool, replaced_bytes: usize) -> bool {
         let mut added_bytes = PACKED_OVERHEAD + element.subkey.len() + element.value.slice().len();
         if self.state.has_expiries || element.expires_ms.is_some() {
-            if self.txn.level() < FeatureLevel::PACKED_EXPIRIES {
-                return false;
-            }
             added_bytes += expiring::added_bytes(self.state.len, self.state.has_expiries);
         }
         self.state.len + usize::from(is_new) <= MAX_PACKED_ELEMENTS

@@ -212,9 +212,7 @@ impl<'a> Txn<'a> {
 
     /// See [`ChangeLog::offer_command`].
     pub(super) fn offer_command(&mut self, first: usize, args: super::Args<'_>) {
-        if self.level() >= FeatureLevel::PACKED_EXPIRIES {
-            self.log.offer_command(first, args.0);
-        }
+        self.log.offer_command(first, args.0);
     }
 
     /// See [`Options::follows_redis_8`].

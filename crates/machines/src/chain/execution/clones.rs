@@ -24,9 +24,6 @@ const COPIES_IN_MEMORY: usize = 4;
 /// Which collections a command at this head may clone. Larger ones are streamed.
 #[inline]
 pub(super) fn clone_limits(replication: &Replication, shared: &StoreContext) -> CloneLimits {
-    if !shared.mesh.has_level(FeatureLevel::WHOLE_COLLECTIONS) {
-        return CloneLimits::default();
-    }
     let limits = &shared.limits;
     // A joiner gets the records, and its copy would restart behind too many.
     let for_log = if replication.has_joiner() { limits.dirty_bytes / 2 } else { 2 * limits.streaming_bytes };

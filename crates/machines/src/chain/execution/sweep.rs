@@ -3,7 +3,7 @@
 //! Deleting, overwriting, expiring or evicting a key takes O(1): it only turns the elements into orphans. The head then *drops* the
 //! collection with one change, and each replica frees its leaves. A new head continues where the old one stopped, because the orphans
 //! are part of the replicated data. Removing a long run of elements, as `LTRIM` does, writes a tombstone over it, and those elements
-//! count as orphans too. The head deletes them one by one, a few in each turn. It does the same with a collection while a replica or
+//! count as orphans too. The head deletes them one by one, a few in each turn. It does the same with a collection while
 //! a follower of an older release would not understand a drop.
 //!
 //! While there are orphans, a write that puts elements has as many deleted out of turn. So orphans cannot pile up, however fast

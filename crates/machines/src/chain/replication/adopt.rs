@@ -90,7 +90,7 @@ impl Replication {
     pub fn is_needed(&self, ctx: &Context) -> bool {
         let shared = &*ctx.shared;
         // A recovery searches all archives, so it also finds a joiner that has never served (guard G36).
-        let may_be_found = shared.keeps_old_copies() && shared.limits.archiving != Archiving::Off;
+        let may_be_found = shared.limits.archiving != Archiving::Off && !planted::is(Bug::OldCopyDropped);
         let is_fallback = self.is_former(shared) || may_be_found && shared.mesh.is_under_replicated(&self.chain);
         self.role.is_some() || is_fallback && (self.whole || self.old_copy.is_some()) || self.may_be_needed(ctx)
     }

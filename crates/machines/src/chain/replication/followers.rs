@@ -136,10 +136,9 @@ impl Replication {
         self.followers.without_drops_until = ctx.instant() + FOLLOWER_TIMEOUT;
     }
 
-    /// Whether all replicas and followers understand the drop of a collection.
+    /// Whether all followers understand the drop of a collection.
     pub fn may_drop(&self, ctx: &Context) -> bool {
-        ctx.shared.mesh.has_level(FeatureLevel::WHOLE_COLLECTIONS)
-            && ctx.instant() >= self.followers.without_drops_until
+        ctx.instant() >= self.followers.without_drops_until
     }
 
     /// Also keeps all writes after `read`, as far as there is room. A shard of several ranges has the shares of

@@ -20,7 +20,7 @@ use keyval_types::{FeatureLevel, RangeId, Stamp};
 
 use super::dataset::discard;
 use super::{Archiving, Dataset, Replication};
-use crate::chain::context::{Context, StoreContext};
+use crate::chain::context::Context;
 
 /// A new range is archived as one record up to this fraction (1/8) of the archive's queue.
 const RECORD_DIVISOR: usize = 8;
@@ -95,17 +95,10 @@ impl OldCopy {
     }
 }
 
-impl StoreContext {
-    /// Whether joiners keep their old copies. An earlier release would misread their archives.
-    pub fn keeps_old_copies(&self) -> bool {
-        self.mesh.has_level(FeatureLevel::PARTIAL_FAILURES) && !planted::is(Bug::OldCopyDropped)
-    }
-}
-
 impl Replication {
     /// Empties the copy for a full copy. If it is complete, it becomes the old copy.
     pub(super) fn retire_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
-        if self.whole && ctx.shared.keeps_old_copies() {
+        if self.whole && !planted::is(Bug::OldCopyDropped) {
             let is_archived = ctx.shared.limits.archiving != Archiving::Off;
             let old = self.old_copy.get_or_insert_default();
             old.applied = old.applied.max(self.applied);

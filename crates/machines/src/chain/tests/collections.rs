@@ -139,9 +139,13 @@ fn a_joiner_gets_a_collection_that_is_written_meanwhile() {
     }
 }
 
-/// A chain whose replicas would not understand a drop.
-fn pair_of_level_11() -> TestMesh {
-    TestMesh::at_level(FeatureLevel(11), (2, 2), unthrottled(), 1).chained(&[A, B])
+/// A chain with a follower that would not understand a drop.
+fn pair_with_an_older_follower() -> TestMesh {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let words = ["MESH", "FOLLOW", "level:11:0"].map(|word| Bytes::from_static(word.as_bytes()));
+    let requests = vec![RangeRequest::command(R, words.to_vec().into(), false)];
+    mesh.step(A, Input::Batch { ticket: u64::MAX, from: A, requests });
+    mesh
 }
 
 #[test]
@@ -201,7 +205,7 @@ fn a_joiner_gets_the_records_of_a_clone() {
 
 #[test]
 fn the_next_head_finishes_the_sweep_of_a_deleted_collection() {
-    let mut mesh = pair_of_level_11();
+    let mut mesh = pair_with_an_older_follower();
     mesh.fill("SADD big", " m{}", 3_000);
     mesh.succeed("DEL big");
     assert_eq!(mesh.keyspace(B).orphan_count(), 3_000);
@@ -215,7 +219,7 @@ fn the_next_head_finishes_the_sweep_of_a_deleted_collection() {
 
 #[test]
 fn the_sweep_does_not_outrun_a_replica() {
-    let mut mesh = pair_of_level_11();
+    let mut mesh = pair_with_an_older_follower();
     mesh.fill("SADD big", " m{}", 20_000);
     mesh.succeed("DEL big");
     mesh.advance(100);

@@ -134,29 +134,6 @@ fn g7_a_joiners_acknowledgement_counts_only_once_it_has_seen_the_newest_transfer
     assert!(acknowledged_before_the_first_part(hello(1)));
 }
 
-/// A joining replica has acknowledged everything. Another full copy starts and fails, and the replica is resent all writes from the
-/// first. It must then acknowledge only what it has now, which `acknowledge` asserts. From level 12 on it would get a full copy.
-#[test]
-fn g7_a_joiner_that_drops_its_copy_acknowledges_from_the_start() {
-    let mut mesh = TestMesh::at_level(FeatureLevel(11), (2, 1), unthrottled(), 1).chained(&[A]);
-    for n in 0..9 {
-        mesh.execute(A, &format!("SET k{n} v"));
-    }
-    let first = mesh.inspect(A).applied.epoch;
-    mesh.commit_join(B);
-    mesh.adopt_all();
-    mesh.advance(50);
-    assert_eq!(mesh.inspect(B).applied, mesh.inspect(A).applied);
-    let epoch = mesh.chain().epoch;
-    mesh.break_link(A, B);
-    forge(&mut mesh, A, B, epoch, ChainMessage::Chunk { streaming: 9, part: 0, entries: vec![], complete: None });
-    assert_eq!(mesh.inspect(B).applied, Stamp::default());
-    mesh.step(B, Input::LinkUp(A));
-    let writes = encoded_write(first.0, "k0", "v");
-    forge(&mut mesh, A, B, epoch, ChainMessage::Forward { previous: Stamp::default(), writes });
-    assert_eq!(mesh.inspect(B).applied, stamp(first.0, 1));
-}
-
 #[test]
 fn g6_stamps_are_compared_by_epoch_too() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);

@@ -50,7 +50,7 @@ pub(super) enum Message {
         evicted: usize,
         is_exhausted: bool,
     },
-    /// From a replica to the others, from feature level 12 on: the encoded samples of its reads.
+    /// From a replica to the others: the encoded samples of its reads.
     Reads(Vec<(RangeId, Bytes)>),
 }
 

@@ -40,7 +40,7 @@ impl ReadSharing {
 impl Store {
     /// Sends the reads that were sampled since the last call.
     pub(crate) fn share_reads(&mut self, now: Instant) {
-        let is_wanted = self.shared.memory.evicts() && self.shared.mesh.has_level(FeatureLevel::PARTIAL_FAILURES);
+        let is_wanted = self.shared.memory.evicts();
         let sharing = &mut self.evictor.reads;
         if !is_wanted && sharing.rate == 0 {
             return;

@@ -3,9 +3,6 @@
 //! Every node follows the incidents, and the commander posts them. It records in the dictionary what
 //! it has posted, so the next commander sends the rest. While there is no commander for long, every
 //! node posts.
-//!
-//! Below feature level 12 nothing can be recorded, and the other nodes assume that the commander
-//! delivers each post within seconds.
 
 mod body;
 mod outbox;
@@ -19,7 +16,7 @@ use keyval_control::election::Published;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Deliveries, Report};
 use keyval_settings::WebhookFormat;
-use keyval_types::{FeatureLevel, Instant};
+use keyval_types::Instant;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -36,7 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A longer `Retry-After` counts as this long, so that the posts that wait do not expire.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(1800);
 
-/// After this time the commander is taken to have sent a post, or to be missing for long.
+/// After this time without a commander, every node posts.
 const HANDOVER_TIME: Duration = Duration::from_secs(5);
 
 /// Unless the mesh has receipts, what happened this long before the process started was an earlier one's to post.
@@ -61,7 +58,7 @@ pub(super) async fn run(node: Arc<Node>) {
                 let body = body::of_test(node.settings.alerts_format, &poster.sender(&published));
                 let result = poster.send(&body).await;
                 let _ = answer.send(result.map_err(|error| error.to_string()));
-                poster.record(&published).await;
+                poster.record().await;
             }
             None => poster.step(&published).await,
         }
@@ -89,8 +86,6 @@ struct Poster {
     commander_seen_at: Instant,
     /// The dictionary's record at the previous step.
     recorded: Option<Deliveries>,
-    /// Below feature level 12: the posts that the commander is taken to be sending, and since when.
-    left_to_commander: Option<(Instant, Vec<Post>)>,
 }
 
 impl Poster {
@@ -105,7 +100,6 @@ impl Poster {
             failed_at: None,
             commander_seen_at: now.instant,
             recorded: None,
-            left_to_commander: None,
         }
     }
 
@@ -137,13 +131,7 @@ impl Poster {
         if published.commander.is_some() {
             self.commander_seen_at = now.instant;
         }
-        if self.is_others_job(published) && self.recorded.is_none() {
-            self.assume_posted();
-        }
         let posts_all = published.commanding || now.instant.since(self.commander_seen_at) >= HANDOVER_TIME;
-        if posts_all {
-            self.left_to_commander = None;
-        }
         // The end of this node's own outage is never another node's job.
         let is_mine = |post: &Post| posts_all || post.incident.id == OUTAGE && post.incident.ended_ms.is_some();
         while !self.must_wait() {
@@ -155,20 +143,7 @@ impl Poster {
             }
         }
         if self.node.is_commander() {
-            self.record(published).await;
-        }
-    }
-
-    fn assume_posted(&mut self) {
-        let now = self.node.now();
-        if let Some((_, posts)) =
-            self.left_to_commander.take_if(|(since, _)| now.instant.since(*since) >= HANDOVER_TIME)
-        {
-            posts.iter().for_each(|post| self.outbox.settle(post, now));
-        }
-        if self.left_to_commander.is_none() {
-            let posts = self.outbox.due(now).filter(|post| post.incident.id != OUTAGE).collect();
-            self.left_to_commander = Some((now.instant, posts));
+            self.record().await;
         }
     }
 
@@ -209,14 +184,14 @@ impl Poster {
     }
 
     /// If the order fails, the dictionary still differs at the next step.
-    async fn record(&self, published: &Published) {
+    async fn record(&self) {
         let deliveries = Deliveries {
             process: (self.node.me.id, self.node.me.incarnation),
             receipts: self.outbox.receipts_to_record(self.node.now()),
             failure: self.failure.clone(),
             retry_after_ms: self.retry_after_ms,
         };
-        if published.dictionary.feature_level() >= FeatureLevel::ALERTS && self.recorded.as_ref() != Some(&deliveries) {
+        if self.recorded.as_ref() != Some(&deliveries) {
             send_order(self.node.clone(), MeshOrder::Report(Box::new(Report::Deliveries(Some(deliveries))))).await;
         }
     }

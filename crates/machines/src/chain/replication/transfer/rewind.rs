@@ -66,8 +66,7 @@ impl Replication {
         refused: u32,
         ctx: &mut Context,
     ) -> bool {
-        let is_supported = ctx.shared.mesh.has_level(FeatureLevel::PARTIAL_FAILURES);
-        if !is_supported || !self.is_divergent(applied) || self.gate.is_closed() || planted::is(Bug::NeverRewound) {
+        if !self.is_divergent(applied) || self.gate.is_closed() || planted::is(Bug::NeverRewound) {
             return false;
         }
         let Some(successor) = &mut self.successor else { return false };

@@ -102,7 +102,7 @@ impl TransferSender {
     pub(super) fn is_healthy(&self, refused: u32, ctx: &Context) -> bool {
         let Some(transfer) = &self.current else { return false };
         let timing = ctx.shared.mesh.timing();
-        // The first message of a resumed copy is short, and an older release never confirms it.
+        // The first message of a resumed copy is short, so its confirmation is due soon.
         let is_resuming = transfer.awaits_consent() && !transfer.is_read();
         let timeout = if is_resuming { timing.failure_timeout * 2 } else { stall_timeout(timing) };
         refused < transfer.number && ctx.instant() < transfer.confirmed_at + timeout

@@ -150,15 +150,3 @@ fn an_interrupted_rewind_changes_nothing_and_is_repeated() {
     mesh.restore_link(A, B);
     assert_eq!(catch_up(&mut mesh), (0, 2));
 }
-
-#[test]
-fn below_level_12_a_deposed_head_gets_a_full_copy() {
-    let mut mesh = TestMesh::at_level(FeatureLevel(11), (2, 2), unthrottled(), 1).chained(&[A, B]);
-    mesh.break_link(A, B);
-    mesh.submit(A, "SET k lost");
-    mesh.serving(&[B]);
-    mesh.restore_link(A, B);
-    mesh.join(A);
-    assert_eq!(mesh.nodes[&B].store.transfers().streamings, 1);
-    mesh.assert_equal(&[A, B]);
-}
