@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::{ask, fill, restore, start_packed};
-use crate::mesh::{binary, until_every};
+use crate::mesh::{binary, until, until_every};
 use crate::operations::{PATIENCE, small, start, tool};
 use crate::rdb::connect;
 use crate::rdb::contents::{assert_same, contents};
@@ -141,13 +141,21 @@ fn the_evictions_of_a_cache_in_another_database_do_not_fail_a_restore() {
     run(client, &format!("MSET {}", repeat("order:# 1", 100)));
     let backup = mesh.folder().join("backup").display().to_string();
     tool(at, &["ctl", "backup", &backup]).unwrap();
-    run(client, "DEL order:7\nMESH MEMORY SET DATABASE 1 POLICY allkeys-lru LIMIT 1mb\nSELECT 1");
-    let restored = thread::scope(|scope| {
-        let restoring = scope.spawn(|| restore(&mesh, &format!("{backup} --keep-existing")));
-        for number in (0..).take_while(|_| !restoring.is_finished()) {
-            let _ = client.call(&["SET", &format!("page:{number}"), &Noise(100_000).to_string()]);
-        }
-        restoring.join().expect("no panic").succeeded()
+    run(client, "MESH MEMORY SET DATABASE 1 POLICY allkeys-lru LIMIT 1mb");
+    let cache = &mut connect(at);
+    run(cache, "SELECT 1");
+    let mut pages = 0..;
+    // A restore of one key may end between two evictions.
+    until("a restore has run beside an eviction", PATIENCE, || {
+        run(client, "DEL order:7");
+        let restored = thread::scope(|scope| {
+            let restoring = scope.spawn(|| restore(&mesh, &format!("{backup} --keep-existing --again")));
+            for number in pages.by_ref().take_while(|_| !restoring.is_finished()) {
+                let _ = cache.call(&["SET", &format!("page:{number}"), &Noise(100_000).to_string()]);
+            }
+            restoring.join().expect("no panic").succeeded()
+        });
+        assert_eq!(restored.json["restored"], 1, "{restored:?}");
+        restored.stderr.contains("but no restored ones")
     });
-    assert!(restored.json["restored"] == 1 && restored.stderr.contains("but no restored ones"), "{restored:?}");
 }
