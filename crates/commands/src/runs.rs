@@ -6,7 +6,7 @@
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::groups::Locator;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 
 use super::fan_out::Reach;
 

@@ -46,5 +46,5 @@ pub fn has_memory_limit(store: &Store) -> bool {
 
 /// Whether a copy that ends with `applied` has recently parted from the store's log of the range.
 pub fn is_divergent(store: &Store, range: RangeId, applied: Stamp) -> bool {
-    store.replica(range).is_some_and(|replica| replica.replication.is_divergent(applied))
+    store.replica(range).is_some_and(|replica| replica.replication.log().is_divergent(applied))
 }

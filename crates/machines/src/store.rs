@@ -30,13 +30,16 @@ mod statistics;
 mod tail_replies;
 pub mod upkeep;
 
+#[cfg(test)]
+mod blocked_clients_tests;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::Machine;
-use crate::chain::context::deadline::earliest;
 use crate::chain::{Context, Dataset, PendingRequest, RangeRef, ReplyTo, ShardReplica, StoreContext};
 use compression::Compression;
+pub use config::set_own_limits;
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_control::heartbeat::{Adoption, Leases};
@@ -47,6 +50,7 @@ use keyval_messages::changes::Changes;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
 use keyval_messages::request::{NotApplied, RangeOperation, RangeRequest};
+use keyval_replication::{Replication, earliest};
 use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, ShardId, Stamp, Version};
 use pending_joins::PendingJoins;
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
@@ -151,7 +155,7 @@ impl Machine for Store {
             Input::Handoff(handoff) => self.on_handoff(now, *handoff, effects),
             Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
             Input::SlowPeers(peers) => {
-                self.shared.slow_peers = peers;
+                self.shared.env.slow_peers = peers;
                 let joiners = self.replicas.shards_mut().filter(|replica| !replica.replication.serves());
                 self.touched.extend(joiners.map(|replica| replica.id().first_range()));
             }
@@ -160,7 +164,7 @@ impl Machine for Store {
             Input::Archived(number) => self.on_archived(number),
             Input::ScriptFinished(job) => self.on_script_finished(now, *job, effects),
             Input::KeepNow => self.prepare_shutdown(now),
-            Input::FlushArchive => self.shared.archive.flush_now(now.instant),
+            Input::FlushArchive => self.shared.resources.archive.flush_now(now.instant),
             Input::KeepAnew(range) => self
                 .with(now, range, effects, |replica, ctx| replica.replication.rearchive(&replica.executor, range, ctx)),
             Input::Recollect { id, ranges } => self.report_copies(now, id, &ranges, effects),
@@ -186,25 +190,25 @@ impl Machine for Store {
         if self.has_search_work() {
             self.schedule_searches(now.instant);
         }
-        if self.shared.replies.is_sweep_due() {
-            let mut logs: Vec<_> = self.replicas.shards_mut().map(|replica| &mut replica.replication).collect();
-            self.shared.replies.sweep(&mut logs);
+        if self.shared.resources.replies.is_sweep_due() {
+            let logs = self.replicas.shards_mut().map(|replica| &mut replica.replication);
+            Replication::sweep_replies(logs, &mut self.shared.resources.replies);
         }
         self.flush_archive(now, effects);
         self.shared.garbage.free_some(now.instant, self.limits.freed_a_step);
         compression::finish_reads(self);
         #[cfg(feature = "planted")]
-        self.shared.leases.finish_step(now.instant);
+        self.shared.env.leases.finish_step(now.instant);
     }
 
     fn deadline(&self) -> Option<Instant> {
         earliest([
             self.shared.alarms.first(),
             self.shared.garbage.deadline(),
-            self.shared.budget.deadline(),
-            self.shared.archive.deadline(),
+            self.shared.resources.budget.deadline(),
+            self.shared.resources.archive.deadline(),
             self.shared.watches.deadline(),
-            self.shared.retain_until,
+            self.shared.env.retain_until,
             self.evictor.deadline(),
             self.pending_loads.deadline(),
             self.pending_joins.deadline(),
@@ -266,23 +270,23 @@ impl Store {
     /// The stamp with which a range is archived. None if this node has no copy of it.
     #[doc(hidden)]
     pub fn stamp_of(&self, range: RangeId) -> Option<Stamp> {
-        self.replica(range).map(|replica| replica.replication.stamp_of(range))
+        self.replica(range).map(|replica| replica.replication.log().stamp_of(range))
     }
 
     /// The size of the largest backlog among the shards, in bytes.
     pub fn largest_backlog(&self) -> usize {
-        self.replicas.shards().map(|replica| replica.replication.backlog_bytes()).max().unwrap_or(0)
+        self.replicas.shards().map(|replica| replica.replication.log().backlog_bytes()).max().unwrap_or(0)
     }
 
     /// Whether this node may reply as the head of a range at this instant. That holds for at most one node of the mesh.
     pub fn may_reply(&self, range: RangeId, now: Now) -> bool {
-        self.replica(range).is_some_and(|replica| replica.replication.may_reply_at(now.instant, &self.shared))
+        self.replica(range).is_some_and(|replica| replica.replication.may_reply_at(now.instant, &self.shared.env))
     }
 
     /// Whether this node may serve reads of a range at this instant without being its head.
     pub fn serves_replica_reads(&self, range: RangeId, now: Now) -> bool {
         self.replica(range)
-            .is_some_and(|replica| replica.replication.serves_replica_reads_at(now.instant, &self.shared))
+            .is_some_and(|replica| replica.replication.serves_replica_reads_at(now.instant, &self.shared.env))
     }
 
     /// A digest of all keys and values of a range.
@@ -315,28 +319,28 @@ impl Store {
 
     /// Counters of what was sent to other replicas.
     pub fn transfers(&self) -> TransferCounters {
-        self.shared.transfers
+        self.shared.resources.transfers
     }
 
     /// Bytes of changes that the archive does not have yet.
     pub fn unarchived(&self) -> usize {
-        self.shared.archive.bytes()
+        self.shared.resources.archive.bytes()
     }
 
     /// The number of changes that the archive does not have yet.
     pub fn unarchived_changes(&self) -> u64 {
-        self.shared.archive.changes()
+        self.shared.resources.archive.changes()
     }
 
     /// The number of writes since this store started, if it has no archive.
     #[doc(hidden)]
     pub fn volatile_writes(&self) -> u64 {
-        self.shared.archive.volatile_writes
+        self.shared.resources.archive.volatile_writes
     }
 
     /// The number of changes that the archive has synced since this store started.
     pub fn archived_changes(&self) -> u64 {
-        self.shared.archive.archived_changes()
+        self.shared.resources.archive.archived_changes()
     }
 
     /// How many cross-range transactions hold in-memory locks here, counted once for each range. Prepared ones do not count.
@@ -378,18 +382,18 @@ impl Store {
     pub fn dataset(&self) -> usize {
         let keyspaces = self.replicas.ranges().map(RangeRef::keyspace);
         let held = keyspaces.map(|keyspace| keyspace.bytes() + keyspace.orphan_bytes()).sum::<usize>();
-        let old = self.replicas.ranges().map(|range| range.replication.old_bytes(range.id())).sum::<usize>();
+        let old = self.replicas.ranges().map(|range| range.replication.copy().old_bytes(range.id())).sum::<usize>();
         held + old + self.shared.garbage.bytes() + self.shared.indexes.memory()
     }
 
     /// The approximate memory of all ranges, including the backlogs and what is still to be freed.
     pub fn memory(&self) -> usize {
-        self.dataset() + self.replicas.shards().map(|replica| replica.replication.backlog_bytes()).sum::<usize>()
+        self.dataset() + self.replicas.shards().map(|replica| replica.replication.log().backlog_bytes()).sum::<usize>()
     }
 
     /// The version of the newest dictionary that this store has processed.
     pub fn version(&self) -> Version {
-        self.shared.mesh.version()
+        self.shared.env.mesh.version()
     }
 
     /// The number of waiting commands and replies.
@@ -466,7 +470,8 @@ impl Store {
                 pending.refuse_with_queue(NotApplied::Busy, &mut ctx);
                 continue;
             }
-            let replica = self.replicas.shard_mut(range).filter(|replica| !replica.replication.is_fragment());
+            let replica =
+                self.replicas.shard_mut(range).filter(|replica| !replica.replication.membership().is_fragment());
             let Some(ShardReplica { replication, executor, .. }) = replica else {
                 let chain = self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range));
                 pending.refuse(NotApplied::NotHead(chain.map(|chain| chain.epoch).unwrap_or_default()), &mut ctx);
@@ -498,7 +503,7 @@ impl Store {
     fn on_adopt(&mut self, now: Now, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
         let dictionary = Arc::clone(&adoption.published.dictionary);
         // Adoptions arrive in version order. The same version is repeated when only the commander has changed.
-        if dictionary.version < self.shared.mesh.version() {
+        if dictionary.version < self.shared.env.mesh.version() {
             return;
         }
         let before = self.adoption.replace(Arc::clone(&adoption));
@@ -525,7 +530,7 @@ impl Store {
     }
 
     fn on_leases(&mut self, leases: Arc<Leases>) {
-        self.shared.leases.replace(leases);
+        self.shared.env.leases.replace(leases);
         self.touch_stalled();
     }
 
@@ -548,38 +553,38 @@ impl Store {
 
     fn prepare_shutdown(&mut self, now: Now) {
         if self.limits.archiving != Archiving::Off {
-            (self.limits.archiving, self.shared.limits.archiving) = (Archiving::Through, Archiving::Through);
+            (self.limits.archiving, self.shared.env.limits.archiving) = (Archiving::Through, Archiving::Through);
         }
-        self.shared.archive.flush_now(now.instant);
+        self.shared.resources.archive.flush_now(now.instant);
     }
 
     fn on_archived(&mut self, number: u64) {
         let limits = &self.limits.clone();
-        let was_full = self.shared.archive.is_full(&self.shared.limits);
-        let settled = self.shared.archive.settle(number);
+        let was_full = self.shared.resources.archive.is_full(&self.shared.env.limits);
+        let settled = self.shared.resources.archive.settle(number);
         for (range, place) in settled {
             let Some(replica) = self.replicas.shard_mut(range) else { continue };
             if replica.replication.on_archived(place, limits) {
                 self.touched.push(range);
             }
         }
-        if was_full && !self.shared.archive.is_full(&self.shared.limits) {
+        if was_full && !self.shared.resources.archive.is_full(&self.shared.env.limits) {
             self.touched.extend(self.replicas.shards().map(|replica| replica.id().first_range()));
         }
     }
 
     fn flush_archive_now(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        self.shared.archive.flush_now(now.instant);
+        self.shared.resources.archive.flush_now(now.instant);
         self.flush_archive(now, effects);
     }
 
     /// Hands the unflushed changes to the archive, if a flush is due.
     fn flush_archive(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let Some((gone, changed)) = self.shared.archive.take(now.instant) else { return };
+        let Some((gone, changed)) = self.shared.resources.archive.take(now.instant) else { return };
         let mut records: Vec<Record> =
             gone.into_iter().map(|range| Record { range, copy: None, changes: Changes::default() }).collect();
         let (mut copies, mut snapshot_bytes) = (Vec::with_capacity(changed.len()), 0);
-        self.archive_buffers.reserve(self.shared.archive.unflushed_bytes());
+        self.archive_buffers.reserve(self.shared.resources.archive.unflushed_bytes());
         records.reserve(changed.len());
         for range in changed {
             // A replica that was dropped since it changed already has a deletion record.
@@ -590,8 +595,8 @@ impl Store {
             snapshot_bytes += more;
             copies.push((range, position));
         }
-        let number = self.shared.archive.record_batch(copies, snapshot_bytes);
-        let is_awaited = self.shared.archive.take_awaited() || self.limits.archiving == Archiving::Through;
+        let number = self.shared.resources.archive.record_batch(copies, snapshot_bytes);
+        let is_awaited = self.shared.resources.archive.take_awaited() || self.limits.archiving == Archiving::Through;
         effects.push(Effect::Archive { number, records, is_awaited });
     }
 
@@ -608,11 +613,11 @@ impl Store {
     fn settle(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.settle_touched(now, effects);
         // Confirmations may have freed flow-control room, so let the full copies that were waiting for it continue.
-        while let Some(range) = self.shared.window.next_range(&self.shared.limits) {
+        while let Some(range) = self.shared.resources.window.next_range(&self.shared.env.limits) {
             self.touched.push(range);
             self.settle_touched(now, effects);
         }
-        while let Some(range) = self.shared.budget.next_range(now.instant) {
+        while let Some(range) = self.shared.resources.budget.next_range(now.instant) {
             self.touched.push(range);
             self.settle_touched(now, effects);
         }

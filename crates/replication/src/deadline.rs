@@ -7,7 +7,7 @@ use keyval_types::Instant;
 /// Every step calls this several times. A plain loop compiles to a few comparisons, where
 /// `flatten().min()` copies the array and keeps an iterator's state in memory.
 #[inline(always)]
-pub(crate) fn earliest<const N: usize>(deadlines: [Option<Instant>; N]) -> Option<Instant> {
+pub fn earliest<const N: usize>(deadlines: [Option<Instant>; N]) -> Option<Instant> {
     const NEVER: Instant = Instant(u64::MAX);
     let mut first = NEVER;
     for deadline in &deadlines {

@@ -1,6 +1,6 @@
 //! The limits of a store, and their defaults.
 
-use crate::chain::replication::Archiving;
+use crate::archive::Archiving;
 use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_types::Eviction;
 

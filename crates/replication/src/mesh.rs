@@ -3,16 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyval_control::compatibility::effective_config;
 use keyval_control::dictionary::Dictionary;
-use keyval_control::redis_version::RedisVersion;
-use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
-use keyval_types::{FeatureLevel, NodeId, Timing, Version};
+use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Timing, Version};
 
 /// What a store knows about the mesh. All of it comes from one dictionary, and has defaults until the first is adopted.
 #[derive(Clone, Debug)]
-pub(crate) struct MeshView {
+pub struct MeshView {
     dictionary: Option<Arc<Dictionary>>,
     version: Version,
     timing: Timing,
@@ -22,8 +19,9 @@ pub(crate) struct MeshView {
     leavers: BTreeSet<NodeId>,
     mode: ReplicationMode,
     paused: Option<Pause>,
-    stream_nodes: NodeLimits,
-    follows_redis_8: bool,
+    groups_version: u64,
+    are_keys_moving: bool,
+    sharded_ranges: usize,
     backup_log_ms: Option<u64>,
 }
 
@@ -38,15 +36,16 @@ impl Default for MeshView {
             leavers: BTreeSet::new(),
             mode: ReplicationMode::Value,
             paused: None,
-            stream_nodes: NodeLimits::default(),
-            follows_redis_8: false,
+            groups_version: 0,
+            are_keys_moving: false,
+            sharded_ranges: 0,
             backup_log_ms: None,
         }
     }
 }
 
 impl MeshView {
-    pub fn new(dictionary: &Arc<Dictionary>) -> Self {
+    pub(crate) fn new(dictionary: &Arc<Dictionary>) -> Self {
         // As of time zero, no report is too old to be listed.
         let followers = dictionary.operations().followers(0);
         Self {
@@ -58,12 +57,14 @@ impl MeshView {
             leavers: dictionary.draining_nodes().collect(),
             mode: dictionary.settings.mode,
             paused: dictionary.paused,
-            stream_nodes: NodeLimits::of(&effective_config(dictionary)),
-            follows_redis_8: RedisVersion::of(dictionary).major() >= 8,
+            groups_version: dictionary.groups().version(),
+            are_keys_moving: dictionary.groups().is_moving(),
+            sharded_ranges: dictionary.sharded_ranges(),
             backup_log_ms: followers.iter().find(|follower| follower.mirror.is_none()).map(|log| log.as_of_ms),
         }
     }
 
+    /// None before the first dictionary.
     #[inline]
     pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
         self.dictionary.as_ref()
@@ -105,15 +106,28 @@ impl MeshView {
         self.paused
     }
 
-    /// The steps in which `~` trims a stream.
+    /// The version of the table of key groups.
     #[inline]
-    pub fn stream_nodes(&self) -> NodeLimits {
-        self.stream_nodes
+    pub(crate) fn groups_version(&self) -> u64 {
+        self.groups_version
     }
 
+    /// Whether keys are moving into or out of a key group.
     #[inline]
-    pub fn follows_redis_8(&self) -> bool {
-        self.follows_redis_8
+    pub(crate) fn are_keys_moving(&self) -> bool {
+        self.are_keys_moving
+    }
+
+    /// Whether a range holds one whole (pinned) database or a key group.
+    #[inline]
+    pub fn is_pinned(&self, range: RangeId) -> bool {
+        usize::from(range.0) >= self.sharded_ranges
+    }
+
+    /// Whether a range is one that database 0 may use.
+    #[inline]
+    pub(crate) fn holds_zero(&self, range: RangeId) -> bool {
+        range.pinned_database(self.sharded_ranges).is_none_or(|database| database == Database::ZERO)
     }
 
     /// The Unix time up to which the continuous backup has reported its log as stored. None without one.
@@ -127,7 +141,7 @@ impl MeshView {
         self.dictionary.as_ref().is_some_and(|dictionary| dictionary.feature_level() >= level)
     }
 
-    pub fn is_under_replicated(&self, chain: &Chain) -> bool {
+    pub(crate) fn is_under_replicated(&self, chain: &Chain) -> bool {
         chain.serving().count() < self.factor
     }
 

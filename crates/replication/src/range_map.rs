@@ -8,9 +8,9 @@ use keyval_types::{RangeId, ShardId};
 /// Marks a gap in `RangeMap::positions`.
 const ABSENT: u16 = u16::MAX;
 
-/// Has at least one range.
+/// A value for each range of a shard. There is at least one range.
 #[derive(Clone, Debug)]
-pub(crate) struct RangeMap<T> {
+pub struct RangeMap<T> {
     first: RangeId,
     /// The position of each range from `first` on. Empty if the ranges have no gaps.
     positions: Box<[u16]>,
@@ -34,16 +34,20 @@ impl<T> RangeMap<T> {
         Self { first, positions: positions.into(), values, ranges }
     }
 
+    /// The lowest range.
     #[inline(always)]
     pub fn first(&self) -> RangeId {
         self.first
     }
 
+    /// The ranges in ascending order.
     #[inline]
     pub fn ranges(&self) -> &[RangeId] {
         &self.ranges
     }
 
+    /// The number of ranges.
+    #[expect(clippy::len_without_is_empty, reason = "there is always a range")]
     #[inline]
     pub fn len(&self) -> usize {
         self.values.len()
@@ -56,29 +60,35 @@ impl<T> RangeMap<T> {
         if self.positions.is_empty() { offset } else { self.positions.get(offset).map_or(ABSENT, |it| *it).into() }
     }
 
+    /// The value of a range, if the shard has that range.
     #[inline(always)]
     pub fn get(&self, range: RangeId) -> Option<&T> {
         self.values.get(self.position(range))
     }
 
+    /// Like [`RangeMap::get`].
     #[inline(always)]
     pub fn get_mut(&mut self, range: RangeId) -> Option<&mut T> {
         let position = self.position(range);
         self.values.get_mut(position)
     }
 
+    /// The values in the order of their ranges.
     pub fn values(&self) -> &[T] {
         &self.values
     }
 
+    /// Like [`RangeMap::values`].
     pub fn values_mut(&mut self) -> &mut [T] {
         &mut self.values
     }
 
+    /// The ranges with their values.
     pub fn iter(&self) -> impl Iterator<Item = (RangeId, &T)> {
         self.ranges.iter().copied().zip(&self.values)
     }
 
+    /// Like [`RangeMap::iter`].
     pub fn into_entries(self) -> impl Iterator<Item = (RangeId, T)> {
         self.ranges.into_iter().zip(self.values)
     }

@@ -1,5 +1,7 @@
 //! The released inputs and effects of the router, which hold requests and replies in the forms of feature level 9.
 
+#![allow(deprecated, missing_docs)]
+
 use std::sync::Arc;
 
 use keyval_control::heartbeat::Adoption;

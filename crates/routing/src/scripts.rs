@@ -5,10 +5,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use keyval_engine::commands::scripting::{ScriptLimits, Server};
-
-use crate::store::Store;
-
 /// The kill flags of the cross-range scripts that have run for long on one node.
 #[derive(Debug, Default)]
 pub struct LongScripts(Mutex<Vec<Weak<AtomicBool>>>);
@@ -33,16 +29,4 @@ impl LongScripts {
         flags.retain(|flag| flag.strong_count() > 0);
         flags
     }
-}
-
-/// Gives a store its node's own limits for scripts, and the cross-range scripts that `SCRIPT KILL` stops.
-pub fn configure_store(store: &mut Store, limits: ScriptLimits, long_scripts: Arc<LongScripts>) {
-    let state = store.script_state();
-    (state.limits, state.coordinated) = (limits, long_scripts);
-}
-
-/// Gives the scripts of a store access to their node.
-#[doc(hidden)]
-pub fn set_server(store: &mut Store, server: Arc<dyn Server>) {
-    store.script_state().server = Some(server);
 }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_types::Instant;
 
+/// The keys with their deadlines, in the order of both.
 #[derive(Clone, Debug)]
-pub(crate) struct Timers<K> {
+pub struct Timers<K> {
     by_key: BTreeMap<K, Instant>,
     by_time: BTreeSet<(Instant, K)>,
 }
@@ -25,12 +26,14 @@ impl<K: Copy + Ord> Timers<K> {
         self.by_time.insert((deadline, key));
     }
 
+    /// Removes a key's deadline.
     pub fn cancel(&mut self, key: K) {
         if let Some(deadline) = self.by_key.remove(&key) {
             self.by_time.remove(&(deadline, key));
         }
     }
 
+    /// The earliest deadline.
     pub fn deadline(&self) -> Option<Instant> {
         self.by_time.first().map(|(deadline, _)| *deadline)
     }

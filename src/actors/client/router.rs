@@ -424,7 +424,7 @@ impl Handler<Input> for Router {
             Input::Adopt(adoption) => {
                 let dictionary = &adoption.published.dictionary;
                 self.version = dictionary.version;
-                self.node.settings.limits_in(dictionary).apply_to_coordinator(self.driver.machine_mut());
+                self.driver.machine_mut().set_own_limits(self.node.settings.limits_in(dictionary));
             }
             // Commands still queued for the lost peer were never sent, so they can safely be routed elsewhere.
             Input::LinkDown(peer) => {

@@ -487,7 +487,7 @@ impl Worker {
     pub(super) fn configure_limits(&self, dictionary: &Dictionary) {
         let settings = &self.node.settings;
         let limits = settings.limits_in(dictionary);
-        limits.apply_to_store(&mut self.store());
+        keyval_machines::store::set_own_limits(&mut self.store(), limits);
         compression::configure(&mut self.store(), settings.compression(), settings.client.memory_limit);
         self.pipelines.borrow_mut().set_park(limits.park);
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::node::{HealthProblem, LinkSymptom, LivenessMessage};
-use keyval_types::{FeatureLevel, Instant, NodeId, Timing};
+use keyval_types::{Instant, NodeId, Timing};
 
 use super::{Effect, Heartbeat, SMALL_MESH, send};
 

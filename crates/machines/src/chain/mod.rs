@@ -4,14 +4,13 @@
 //! - `execution` owns the shard's keys and runs commands on them. It asks the log whether it may, appends its writes, and replies once
 //!   they are clean.
 //!
-//! Each opens with its protocol. `ShardReplica` holds both, and decides in which order they work during a step. `context` is the state
+//! The first is the crate `keyval_replication`. Each opens with its protocol. `ShardReplica` holds both, and decides in which order they work during a step. `context` is the state
 //! that the shards of a store share.
 
 mod alarms;
 pub(crate) mod context;
 mod execution;
 pub(crate) mod indexes;
-pub(crate) mod replication;
 mod watches;
 
 #[cfg(test)]
@@ -29,18 +28,16 @@ use keyval_messages::watches::WatchHandover;
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId, ShardId, Stamp};
 
 pub(super) use context::{Context, StoreContext};
-pub use context::{Limits, TransferCounters};
 use execution::Executor;
 pub(super) use execution::RangeData;
 pub(crate) use execution::{Allowance, Limit, Memory, Policies, Pool, Pressure, Quota, ScriptState, Usage};
-pub(super) use execution::{DECISION_LIFETIME, Invocation, Operation, PendingRequest, ReplyTo, Status};
 pub use execution::{FULL_LEVEL, RemovedKeys, ScriptJob};
+pub(super) use execution::{Invocation, Operation, PendingRequest, ReplyTo, Status};
 pub use keyval_engine::commands::blocking::RECEIPT_LIFETIME;
 pub use keyval_engine::commands::scripting::kill_request;
-pub(super) use replication::Dataset;
-use replication::Replication;
-use replication::range_map::RangeMap;
-pub use replication::{Archiving, Progress, ReplicaSnapshot, position_in};
+pub(super) use keyval_replication::Dataset;
+pub use keyval_replication::{Archiving, Limits, Progress, ReplicaSnapshot, TransferCounters, position_in};
+use keyval_replication::{RangeMap, Replication};
 
 pub use crate::deprecated::chain::*;
 
@@ -106,12 +103,12 @@ impl ShardReplica {
     pub fn leave_store(&mut self, ctx: &mut Context) {
         assert!(!self.executor.has_waiting(), "{}: moves while clients wait", self.id());
         self.executor.ranges_mut().iter_mut().for_each(|data| data.leave_store(ctx));
-        self.replication.leave_store(ctx);
+        self.replication.leave_store(&mut ctx.shared.resources);
     }
 
     /// Adds a fragment that has come from another worker to this store's accounts.
     pub fn enter_store(&mut self, ctx: &mut Context) {
-        self.replication.enter_store(ctx);
+        self.replication.enter_store(&mut ctx.shared.resources);
         ctx.shared.indexes.may_lack_ranges = true;
         self.executor.ranges_mut().iter_mut().for_each(|data| data.update_memory_use(&self.replication, ctx.shared));
     }
@@ -136,13 +133,13 @@ impl ShardReplica {
         if let Some(handover) = self.received_watches.take().filter(|_| has_taken_over) {
             watches::import(handover, ctx);
         }
-        self.replication.is_needed(ctx)
+        self.replication.is_needed(&ctx.shared.env)
     }
 
     /// Handles a replication message from another node.
     #[inline]
     pub fn on_frame(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
-        self.replication.on_frame(&mut self.executor, from, incarnation, frame, ctx);
+        self.replication.on_frame(&mut self.executor, (from, incarnation), frame, ctx);
     }
 
     /// Resynchronises with a neighbour after a new link.
@@ -167,7 +164,7 @@ impl ShardReplica {
     /// Does all work that the store's latest input has unblocked, sends the resulting messages in batches, and sets the timers.
     pub fn settle(&mut self, ctx: &mut Context) {
         // A fragment has no clients, and assembling its shard touches all ranges.
-        if self.replication.is_fragment() {
+        if self.replication.membership().is_fragment() {
             return;
         }
         let mut due = std::mem::take(&mut ctx.shared.settling);
@@ -221,7 +218,7 @@ impl ShardReplica {
             digest: self.executor.keyspace(range).digest(),
             held: self.executor.held_requests(range),
             waiting: self.executor.waiting_replies(),
-            ..self.replication.inspect(now.instant, shared)
+            ..self.replication.inspect(now.instant, &shared.env)
         }
     }
 }

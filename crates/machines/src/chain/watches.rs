@@ -4,9 +4,9 @@
 use keyval_messages::watches::WatchHandover;
 use keyval_types::{Incarnation, NodeId};
 
-use super::replication::Replication;
 use super::{Context, ShardReplica};
 use crate::store::Effect;
+use keyval_replication::Replication;
 
 /// Sends the watched keys to all replicas that may become the head. This head must be parked.
 pub(super) fn send_to_replicas(replication: &Replication, ctx: &mut Context) {
@@ -28,7 +28,9 @@ impl ShardReplica {
         let head = replication.chain().head().map(|head| (head.node, head.incarnation));
         if handover.epoch == replication.epoch() && head == Some(sender) {
             self.received_watches = Some(handover);
-        } else if replication.has_succeeded(sender, handover.epoch) && replication.applied().epoch <= handover.epoch {
+        } else if replication.authority().has_succeeded(sender, handover.epoch)
+            && replication.applied().epoch <= handover.epoch
+        {
             import(handover, ctx);
         }
     }

@@ -5,8 +5,9 @@
 #![allow(deprecated, missing_docs)]
 
 mod direct;
-pub mod router;
 pub mod store_io;
+
+pub use keyval_routing::deprecated as router;
 
 pub mod chain {
     use keyval_messages::client::CommandArgs;

@@ -5,14 +5,15 @@ use keyval_control::dictionary::Dictionary;
 use super::Store;
 use crate::own_limits::OwnLimits;
 
-impl Store {
-    pub(crate) fn set_own_limits(&mut self, limits: OwnLimits) {
-        self.config.park = limits.park;
-        self.shared.park = limits.park;
-        self.shared.scripts.limits = limits.scripts;
-        self.limits.memory = limits.worker_memory;
-    }
+/// Call this before the store adopts the dictionary that the limits are for, which puts the memory limit into effect.
+pub fn set_own_limits(store: &mut Store, limits: OwnLimits) {
+    store.config.park = limits.park;
+    store.shared.park = limits.park;
+    store.shared.scripts.limits = limits.scripts;
+    store.limits.memory = limits.worker_memory;
+}
 
+impl Store {
     /// The memory limit of the whole node: the mesh-wide one if that is set, and otherwise its own.
     pub(super) fn node_memory(&self, dictionary: &Dictionary) -> Option<usize> {
         let workers = self.config.workers;
@@ -29,7 +30,7 @@ impl Store {
         let workers = self.config.workers;
         let sharers = dictionary.workers_with_shards(workers);
         let memory = self.node_memory(dictionary);
-        let limits = &mut self.shared.limits;
+        let limits = &mut self.shared.env.limits;
         limits.memory = memory.map_or(usize::MAX, |bytes| bytes / sharers);
         limits.unarchived_bytes = self.limits.unarchived_bytes.saturating_mul(workers) / sharers;
         limits.moving = self.limits.moving.map(|rate| rate.saturating_mul(workers as u64) / sharers as u64);

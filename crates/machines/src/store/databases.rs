@@ -4,6 +4,7 @@ use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::groups::Locator;
 use keyval_types::{Database, Now, RangeId};
 
+use super::direct::ClientOptions;
 use super::{BACKLOG_BYTES, Effect, Store};
 use crate::chain::{Context, ShardReplica};
 use keyval_control::dictionary::Dictionary;
@@ -12,7 +13,7 @@ impl Store {
     /// How the keys of a database map to ranges. None before the first dictionary.
     #[inline(always)]
     pub fn key_map(&self, database: Database) -> Option<KeyMap> {
-        self.shared.mesh.dictionary().map(|_| self.shared.groups.key_map(database))
+        self.shared.env.mesh.dictionary().map(|_| self.shared.groups.key_map(database))
     }
 
     /// Finds the ranges of a database's keys. Unlike [`Store::key_map`], it knows the key groups. None before the first dictionary.
@@ -22,12 +23,12 @@ impl Store {
         self.key_map(database).map(|map| self.locator_of(map))
     }
 
-    /// The same for a client whose commands may, or may not, use all ranges of a shard together.
+    /// The same for a client's keys. On the client port, its commands may use all ranges of a shard together.
     #[doc(hidden)]
     #[inline(always)]
-    pub fn locator_for(&self, database: Database, spans_shards: bool) -> Option<Locator<'_>> {
-        let locator = self.locator(database)?;
-        Some(if spans_shards { locator.with_shards(self.shared.groups.shards()) } else { locator })
+    pub fn locator_for(&self, client: ClientOptions) -> Option<Locator<'_>> {
+        let locator = self.locator(client.database)?;
+        Some(if client.forwards { locator.with_shards(self.shared.groups.shards()) } else { locator })
     }
 
     #[inline(always)]
@@ -51,9 +52,9 @@ impl Store {
         let sharded = dictionary.sharded().filter(|(range, _)| owns(*range)).count();
         let pinned = dictionary.ranges().skip(dictionary.sharded_ranges());
         let pinned = pinned.filter(|(range, _)| owns(*range) && self.is_in_use(*range, dictionary)).count();
-        let bytes = BACKLOG_BYTES.min(self.shared.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
-        self.shared.limits.backlog_bytes = self.limits.backlog_bytes.min(bytes / sharded.max(1));
-        self.shared.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
+        let bytes = BACKLOG_BYTES.min(self.shared.env.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
+        self.shared.env.limits.backlog_bytes = self.limits.backlog_bytes.min(bytes / sharded.max(1));
+        self.shared.env.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
     }
 
     /// Whether a range behind the sharded ones may take writes. The first group creates the ranges of all databases, most of them for

@@ -10,10 +10,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Call, ReplyWriter};
-use keyval_resp::Protocol;
-use keyval_types::{Database, Now, RangeId};
+use keyval_types::{Now, RangeId};
 
 use crate::chain::{Context, Invocation, Operation, ReplyTo, ShardReplica, Status};
 use crate::exactly_once::WriteId;
@@ -23,34 +21,13 @@ use keyval_control::dictionary::Dictionary;
 mod lookahead;
 mod transactions;
 
-pub use crate::chain::replication::replies::MAX_REPLY_LOG_BYTES;
+pub use keyval_replication::MAX_REPLY_LOG_BYTES;
+pub use keyval_routing::router::raw::ClientOptions;
 pub use lookahead::{Lookahead, ParsedCommand};
 pub use transactions::{DirectTransaction, TransactionLookahead};
 
 /// A command with more arguments skips the fast path and is queued as a request, so that other clients are served in between.
 pub const MAX_ARGUMENTS: usize = 257;
-
-/// The state of a connection that its data commands depend on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClientOptions {
-    /// The RESP version in which to encode the replies.
-    pub protocol: Protocol,
-    /// The database that the client has selected.
-    pub database: Database,
-    /// Whether the client is on the client port. Its commands may then use all ranges of a shard
-    /// together, and are forwarded to other nodes rather than answered with `MOVED`.
-    pub forwards: bool,
-    /// Whether the client accepts a read from a replica that is not the head.
-    pub replica_reads: bool,
-}
-
-impl ClientOptions {
-    /// Finds the ranges of the client's keys. None before the store's first dictionary.
-    #[inline(always)]
-    pub fn locator(self, store: &Store) -> Option<Locator<'_>> {
-        store.locator_for(self.database, self.forwards)
-    }
-}
 
 /// What a command on the fast path needs to know about its client.
 #[derive(Clone, Copy, Debug)]
@@ -146,7 +123,7 @@ impl Store {
     #[doc(hidden)]
     #[inline]
     pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
-        self.shared.mesh.dictionary()
+        self.shared.env.mesh.dictionary()
     }
 
     /// Whether this store has the head of a range.
@@ -173,7 +150,7 @@ impl Store {
     /// The size of the reply logs of all ranges, in bytes.
     #[doc(hidden)]
     pub fn reply_log_bytes(&self) -> usize {
-        self.shared.replies.bytes()
+        self.shared.resources.replies.bytes()
     }
 
     /// The longest time from executing a write to reporting its outcome.
@@ -187,6 +164,6 @@ impl Store {
         !self.touched.is_empty()
             || self.shared.indexes.queued() > 0
             || self.shared.memory.is_due()
-            || self.shared.replies.is_sweep_due()
+            || self.shared.resources.replies.is_sweep_due()
     }
 }

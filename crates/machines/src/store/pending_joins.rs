@@ -92,7 +92,7 @@ impl Store {
             frames: Vec::new(),
         };
         joins.by_shard.insert(shard.id(), join);
-        joins.ask_at.get_or_insert(now.instant + self.shared.mesh.timing().heartbeat_interval());
+        joins.ask_at.get_or_insert(now.instant + self.shared.env.mesh.timing().heartbeat_interval());
     }
 
     /// Asks the sources whether the archived copies can catch up, if that is due.
@@ -106,7 +106,7 @@ impl Store {
             .by_shard
             .retain(|id, join| chain_of(adoption, id.first_range()).is_some_and(|chain| chain.epoch == join.epoch));
         if !joins.is_empty() {
-            joins.ask_at = Some(now.instant + self.shared.mesh.timing().failure_timeout);
+            joins.ask_at = Some(now.instant + self.shared.env.mesh.timing().failure_timeout);
         }
         let mut incomplete = Vec::new();
         for (id, join) in joins.by_shard.iter().filter(|(_, join)| !join.is_answered) {
@@ -132,7 +132,7 @@ impl Store {
         frame: ChainFrame,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(dictionary) = self.shared.mesh.dictionary() else { return };
+        let Some(dictionary) = self.shared.env.mesh.dictionary() else { return };
         let id = dictionary.shard_of(frame.range);
         let is_current = dictionary.chains.get(id.index()).is_some_and(|chain| chain.epoch == frame.epoch);
         let join = self.pending_joins.by_shard.get_mut(&id);
@@ -172,7 +172,7 @@ impl Store {
 
     /// Has all workers stop loading the ranges of a shard.
     fn discard_archived(&mut self, now: Now, id: ShardId, effects: &mut Vec<Effect>) {
-        let Some(shard) = self.shared.mesh.dictionary().map(|dictionary| dictionary.shard_with(id)) else { return };
+        let Some(shard) = self.shared.env.mesh.dictionary().map(|dictionary| dictionary.shard_with(id)) else { return };
         self.cancel_loads_elsewhere(shard.ranges());
         self.cancel_loads(now, shard.ranges(), effects);
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Effect, Store, chain_of};
-use crate::chain::{Context, ShardReplica};
+use crate::chain::ShardReplica;
 use keyval_control::dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
@@ -87,13 +87,13 @@ impl Store {
     ) {
         if !self.pending_loads.ranges.remove(&range) {
             return self.with(now, range, effects, |replica, ctx| {
-                replica.replication.on_old_range(&mut replica.executor, range, copy, ctx);
+                replica.replication.on_old_range(&replica.executor, range, copy, ctx);
             });
         }
         match copy.filter(|(archived, _)| archived.whole) {
             Some((archived, keyspace)) => self.install_archived(range, archived, keyspace),
             // The copy is unusable. Delete it, so that the next restart does not find it either.
-            None => self.shared.archive.forget(range, now.instant, &self.limits),
+            None => self.shared.resources.archive.forget(range, now.instant, self.limits.archiving),
         }
         self.extend_retention(now);
         self.adopt_ranges(now, &[range], effects);
@@ -108,7 +108,9 @@ impl Store {
             return;
         }
         if planted::is(Bug::OldCopyDropped) {
-            cancelled.iter().for_each(|range| self.shared.archive.forget(*range, now.instant, &self.limits));
+            cancelled
+                .iter()
+                .for_each(|range| self.shared.resources.archive.forget(*range, now.instant, self.limits.archiving));
         }
         effects.push(Effect::CancelRecall(cancelled.clone()));
         self.adopt_ranges(now, &cancelled, effects);
@@ -126,17 +128,16 @@ impl Store {
     pub(super) fn extend_retention(&mut self, now: Now) {
         let Some(adoption) = &self.adoption else { return };
         let until = now.instant + adoption.published.dictionary.settings.repair_after * RETENTION_FACTOR;
-        self.shared.retain_until = self.shared.retain_until.max(Some(until));
+        self.shared.env.retain_until = self.shared.env.retain_until.max(Some(until));
     }
 
     /// Drops the copies loaded from the archive that no chain needs, once their retention time has passed.
     pub(super) fn drop_obsolete_copies(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        if self.shared.retain_until.is_none_or(|until| now.instant < until) {
+        if self.shared.env.retain_until.is_none_or(|until| now.instant < until) {
             return;
         }
-        self.shared.retain_until = None;
-        let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-        let obsolete = self.replicas.shards().filter(|replica| replica.replication.is_obsolete(&ctx));
+        self.shared.env.retain_until = None;
+        let obsolete = self.replicas.shards().filter(|replica| replica.replication.is_obsolete(&self.shared.env));
         for id in obsolete.map(ShardReplica::id).collect::<Vec<_>>() {
             self.free(now, id.first_range(), effects);
         }
@@ -149,7 +150,7 @@ impl Store {
         let Some(adoption) = self.adoption.clone() else {
             return effects.push(Effect::Recollected { id, copies: Vec::new() });
         };
-        if self.shared.retain_until.is_some() {
+        if self.shared.env.retain_until.is_some() {
             self.extend_retention(now);
         }
         let mut copies = Vec::new();
@@ -186,7 +187,7 @@ impl Store {
         self.shared_lookups.insert(shard.id(), SharedLookup { epoch, awaited, found: Vec::new() });
         let log = self.replicas.shard(shard.id()).map(|replica| &replica.replication).filter(|_| has_copy);
         shard.ranges().iter().map(move |&range| {
-            let after = log.filter(|log| log.has_copy_of(range)).map(|log| log.stamp_of(range));
+            let after = log.filter(|log| log.has_copy_of(range)).map(|log| log.log().stamp_of(range));
             Lookup { range, epoch, after }
         })
     }

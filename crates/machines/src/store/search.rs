@@ -121,7 +121,7 @@ pub fn index_usage(store: &Store) -> IndexUsage {
         bytes: indexes.memory(),
         queued_keys: indexes.queued(),
         jobs: store.searches.jobs.len(),
-        indexed_version: (!indexes.lacks_new_ranges()).then(|| store.shared.mesh.version()),
+        indexed_version: (!indexes.lacks_new_ranges()).then(|| store.shared.env.mesh.version()),
     }
 }
 

@@ -83,7 +83,7 @@ impl Store {
     pub(super) fn has_adopted(&self, shard: &Shard) -> bool {
         let is_absent = |range: &RangeId| self.has_custody(*range) && self.replicas.shard(*range).is_none();
         match self.replicas.shard(shard.id()) {
-            Some(replica) => replica.replication.is_log_of(shard),
+            Some(replica) => replica.replication.membership().is_of(shard),
             None => shard.ranges().iter().all(is_absent),
         }
     }
@@ -144,7 +144,11 @@ impl Store {
 
     /// Cuts a replica into fragments, unless it is that of a current shard.
     pub(super) fn cut_replica(&mut self, now: Now, id: ShardId, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
-        if self.replicas.shard(id).is_none_or(|replica| replica.replication.is_log_of(&dictionary.shard_with(id))) {
+        if self
+            .replicas
+            .shard(id)
+            .is_none_or(|replica| replica.replication.membership().is_of(&dictionary.shard_with(id)))
+        {
             return;
         }
         self.with(now, id, effects, |replica, ctx| replica.replication.restore_old_copy(&mut replica.executor, ctx));
@@ -184,7 +188,7 @@ impl Store {
     pub(super) fn adopt_shard(&mut self, now: Now, shard: &Shard, adoption: &Adoption, effects: &mut Vec<Effect>) {
         let id = shard.id();
         let chain = adoption.published.dictionary.chain_of(id);
-        if !self.replicas.shard(id).is_some_and(|replica| replica.replication.is_log_of(shard)) {
+        if !self.replicas.shard(id).is_some_and(|replica| replica.replication.membership().is_of(shard)) {
             // The archive is loaded in ascending order, so the last range is the likeliest to be missing.
             if !shard.ranges().iter().rev().all(|range| self.has_custody(*range)) {
                 return self.defer_join(now, shard, chain);

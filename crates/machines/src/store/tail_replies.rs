@@ -4,8 +4,8 @@ use keyval_types::{Now, RangeId};
 
 use super::Store;
 use crate::chain::Context;
-use crate::chain::replication::replies::tail::TailReply;
 use crate::exactly_once::WriteId;
+use keyval_replication::TailReply;
 
 impl Store {
     /// Call it right after a direct write has returned `Execution::Waiting`, if its sender expects the reply from its own replica.
@@ -24,6 +24,6 @@ impl Store {
     #[inline]
     pub fn take_tail_reply(&mut self) -> Option<TailReply> {
         let workers = self.config.workers;
-        std::iter::from_fn(|| self.shared.replies.from_tails.pop_front()).find(|reply| reply.worker < workers)
+        std::iter::from_fn(|| self.shared.resources.replies.from_tails.pop_front()).find(|reply| reply.worker < workers)
     }
 }

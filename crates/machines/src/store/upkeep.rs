@@ -56,7 +56,7 @@ pub struct Defragmentation {
 impl Defragmentation {
     /// Moves about `budget` bytes. Returns whether the pass is complete.
     pub fn step(&mut self, store: &mut Store, budget: usize) -> bool {
-        let range_count = store.shared.mesh.dictionary().map_or(0, |dictionary| dictionary.chains.len());
+        let range_count = store.shared.env.mesh.dictionary().map_or(0, |dictionary| dictionary.chains.len());
         let mut mover = Mover::new(budget);
         while usize::from(self.range) < range_count {
             let keyspace = store.replicas.range_mut(RangeId(self.range)).and_then(|data| data.local_keyspace());

@@ -1,42 +1,54 @@
-//! One replica's changes that the archive does not have yet, and how far the archive has synced its writes.
+//! Feeds the archive: collects every change of a store's replicas in order, and hands them over in batches.
+//!
+//! The archive mirrors each replica. A record holds one range's changes since its previous record, and its resulting stamp. A
+//! batch is atomic, and has the records of all ranges that have changed, so the archive holds a shard as it was at one instant. A copy that is
+//! loaded after a restart is therefore treated like that of a returning replica: it is compared with its chain, receives the writes that it
+//! missed, and is read only once it serves.
+//!
+//! With `Behind`, writes wait for the archive only if it lags by more than [`Limits::unarchived_bytes`]; none is ever skipped. With `Through`,
+//! a replica acknowledges only what its archive has, so a write is durable on all serving replicas before the reply. In both modes a joiner
+//! is promoted only once its archive has its copy, because that data was acknowledged long ago and the joiner may soon be its only replica.
+//! Clients do not wait for that.
+//!
+//! `queue` has the store's batches, and `range` one range's changes. `moves` finds the writes that must be durable even with `Behind`.
+//!
+//! # Invariants
+//!
+//! - A range is listed exactly while it has changes or a stamp that the archive has not been handed.
+//! - A confirmation counts only for the copy that its batch was taken from.
+//! - The awaited writes are in ascending order, and none of them is durable.
 
-use std::collections::VecDeque;
+mod moves;
+mod queue;
+mod range;
 
-use keyval_engine::keyspace::Keyspace;
+use std::collections::{BTreeMap, VecDeque};
+
 use keyval_faults::planted::{self, Bug};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::Changes;
 use keyval_messages::pool::Pool;
-use keyval_types::{RangeId, Sequence};
+use keyval_messages::writes::WriteRef;
+use keyval_types::{RangeId, Sequence, ShardId};
 
-use super::queue::{ArchiveQueue, Archiving, Position};
-use crate::chain::context::Limits;
-use crate::chain::replication::write::WriteSummary;
-
-/// A range is archived as a snapshot once its archived changes exceed this many times its size, and also one chunk.
-const SNAPSHOT_FACTOR: usize = 3;
-
-/// Only ranges up to this size are archived as snapshots. A larger one would stall its store.
-const MAX_SNAPSHOT_BYTES: usize = 256 << 10;
-
-/// The approximate bytes that a change takes in the archive, on top of its key and value.
-const CHANGE_BYTES: usize = 32;
-
-/// The changes to one range that have not been handed to the archive.
-#[derive(Clone, Debug, Default)]
-pub(in crate::chain::replication) struct RangeArchive {
-    /// Whether the range gets a record at the next flush.
-    is_listed: bool,
-    /// Bytes of all changes since the last snapshot or clear, including the unflushed ones.
-    history_bytes: usize,
-    changes: Changes,
-}
+use self::moves::MoveIntents;
+pub use self::queue::{ArchiveQueue, ArchivedUpTo, Archiving};
+use self::range::{RangeArchive, write_snapshot};
+use crate::context::Context;
+use crate::copy::CopyState;
+use crate::dataset::Dataset;
+use crate::limits::Limits;
+use crate::log::{Log, WriteSummary};
+use crate::membership::Membership;
+use crate::range_map::RangeMap;
 
 /// Which of a replica's ranges have unflushed changes, and how many of its writes are durable.
-#[derive(Clone, Debug, Default)]
-pub(in crate::chain::replication) struct ArchiveState {
+#[derive(Clone, Debug)]
+pub(crate) struct ArchiveState {
+    ranges: RangeMap<RangeArchive>,
     /// The ranges that get a record at the next flush.
-    pub(super) listed: Vec<RangeId>,
+    listed: Vec<RangeId>,
     /// The id of the replica's current copy of the data. The archive's confirmations for an earlier copy do not apply to it.
     copy: u64,
     /// The writes up to here are durable.
@@ -46,60 +58,107 @@ pub(in crate::chain::replication) struct ArchiveState {
     /// The seals and the writes of a move that may not be acknowledged before they are durable, and are not yet (guards S2 and K5). In
     /// ascending order.
     awaited: VecDeque<Sequence>,
-}
-
-impl RangeArchive {
-    pub(super) fn push(&mut self, change: ChangeRef<'_>, queue: &mut ArchiveQueue) {
-        if let ChangeRef::Clear = change {
-            self.history_bytes = 0;
-        }
-        self.count(1, change.data_bytes(), queue);
-        self.changes.push(change);
-    }
-
-    /// Queues the encoded changes of a write. None of them may be a `Clear`.
-    #[inline]
-    pub(super) fn push_encoded(&mut self, changes: &[u8], summary: WriteSummary, queue: &mut ArchiveQueue) {
-        self.count(summary.changes, summary.data_bytes, queue);
-        self.changes.push_encoded(changes);
-    }
-
-    #[inline]
-    fn count(&mut self, changes: usize, data_bytes: usize, queue: &mut ArchiveQueue) {
-        let bytes = changes * CHANGE_BYTES + data_bytes;
-        self.history_bytes += bytes;
-        queue.count_changes(changes, bytes);
-    }
-
-    /// Marks the range as listed for the next flush. Returns false if it was listed already.
-    #[inline]
-    pub(super) fn mark_listed(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_listed, true)
-    }
-
-    /// Decides whether to archive a snapshot in place of the unflushed changes, and if so discards those and returns the snapshot's size.
-    /// That pays for a small range with a long history, which the archive can then drop and need not replay.
-    pub(super) fn start_snapshot(&mut self, range: RangeId, keyspace: &Keyspace, limits: &Limits) -> Option<usize> {
-        let size = keyspace.data_bytes() + keyspace.record_count() * CHANGE_BYTES;
-        let least = (size * SNAPSHOT_FACTOR).max(limits.chunk_bytes);
-        // The threshold varies by range, so that equally busy ranges are not all snapshotted at once.
-        let most = least + least / 12 * usize::from(range.0 % 4);
-        if size > MAX_SNAPSHOT_BYTES || self.history_bytes <= most {
-            return None;
-        }
-        self.changes = Changes::default();
-        self.history_bytes = size;
-        Some(size)
-    }
-
-    /// Ends the range's listing, and moves its changes into `pool`, which the whole batch shares.
-    pub(super) fn take(&mut self, pool: &mut Pool) -> Changes {
-        self.is_listed = false;
-        self.changes.take(pool)
-    }
+    move_intents: MoveIntents,
 }
 
 impl ArchiveState {
+    pub fn new(ranges: &[RangeId]) -> Self {
+        Self::of_ranges(RangeMap::new(ranges.iter().map(|range| (*range, RangeArchive::default()))))
+    }
+
+    fn of_ranges(ranges: RangeMap<RangeArchive>) -> Self {
+        Self {
+            ranges,
+            listed: Vec::new(),
+            copy: 0,
+            durable: Sequence(0),
+            was_up_to_date: false,
+            awaited: VecDeque::new(),
+            move_intents: MoveIntents::default(),
+        }
+    }
+
+    /// Divides the ranges like [`Log::into_fragments`].
+    pub fn into_fragments(self, shard_of: impl Fn(RangeId) -> ShardId) -> Vec<Self> {
+        self.ranges.split_by(shard_of).into_iter().map(Self::of_ranges).collect()
+    }
+
+    /// Takes the ranges of these fragments.
+    pub fn take_ranges(&mut self, fragments: Vec<Self>) {
+        let mut found: BTreeMap<_, _> = fragments.into_iter().flat_map(|it| it.ranges.into_entries()).collect();
+        let entries = self.ranges.ranges().iter().map(|range| (*range, found.remove(range).unwrap_or_default()));
+        self.ranges = RangeMap::new(entries);
+    }
+
+    /// Queues a change that is no write of the log, such as a record of a full copy.
+    pub fn push_change(&mut self, range: RangeId, change: ChangeRef<'_>, queue: &mut ArchiveQueue) {
+        self.ranges[range].push(change, queue);
+    }
+
+    #[inline(always)]
+    pub fn push_write(&mut self, range: RangeId, write: WriteRef<'_>, summary: WriteSummary, queue: &mut ArchiveQueue) {
+        let archive = &mut self.ranges[range];
+        match write {
+            WriteRef::Packed(changes) if !summary.has_clear => archive.push_encoded(changes, summary, queue),
+            _ => write.changes().for_each(|change| archive.push(change, queue)),
+        }
+    }
+
+    /// Gives a range a record at the next flush.
+    #[inline]
+    pub fn list(&mut self, range: RangeId, ctx: &mut impl Context) {
+        if self.ranges[range].mark_listed() {
+            if self.is_flushed() {
+                let now = ctx.instant();
+                let archiving = ctx.env().limits.archiving;
+                ctx.resources_mut().archive.list(self.ranges.first(), now, archiving);
+            }
+            self.listed.push(range);
+        }
+    }
+
+    /// Appends the records of the listed ranges, which are built in `pool`. Returns the last write
+    /// that they cover, and the size of the snapshots among them. None if no range is listed.
+    pub fn take_records(
+        &mut self,
+        (membership, log, copy): (&Membership, &Log, &CopyState),
+        dataset: &impl Dataset,
+        limits: &Limits,
+        pool: &mut Pool,
+        records: &mut Vec<Record>,
+    ) -> Option<(ArchivedUpTo, usize)> {
+        if self.is_flushed() {
+            return None;
+        }
+        let mut snapshot_bytes = 0;
+        self.listed.sort_unstable();
+        for range in self.listed.drain(..) {
+            let archive = &mut self.ranges[range];
+            let keyspace = dataset.keyspace(range);
+            // The changes of a kept range need not be those of its keyspace.
+            let kept = copy.archived_stamp(range);
+            let snapshot = if dataset.is_lent(range) || kept.is_some() {
+                None
+            } else {
+                archive.start_snapshot(range, keyspace, limits)
+            };
+            let queued = archive.take(pool);
+            let changes = match snapshot {
+                Some(_) => Changes::build_in(pool, |all| write_snapshot(keyspace, all)),
+                None => queued,
+            };
+            let archived = ArchivedCopy {
+                epoch: membership.epoch(),
+                generation: membership.chain().generation,
+                applied: kept.unwrap_or(log.stamp_of(range)),
+                whole: copy.has_range(log, range) || kept.is_some(),
+            };
+            records.push(Record { range, copy: Some(archived), changes });
+            snapshot_bytes += snapshot.unwrap_or(0);
+        }
+        Some((ArchivedUpTo { copy: self.copy, sequence: log.applied().sequence }, snapshot_bytes))
+    }
+
     /// Records that the archive has the writes up to `durable` from an earlier log or process.
     pub fn assume_durable(&mut self, durable: Sequence) {
         self.durable = durable;
@@ -113,21 +172,18 @@ impl ArchiveState {
     }
 
     /// Whether the archive has been handed everything.
+    #[inline]
     pub fn is_flushed(&self) -> bool {
         self.listed.is_empty()
     }
 
-    pub(super) fn was_up_to_date(&self) -> bool {
+    #[inline]
+    pub fn was_up_to_date(&self) -> bool {
         self.was_up_to_date
     }
 
-    /// How far the records of a flush reach, if they have the writes up to `sequence`.
-    pub(super) fn position(&self, sequence: Sequence) -> Position {
-        Position { copy: self.copy, sequence }
-    }
-
     /// Records that the archive has synced up to `position`. `last` is the replica's last write, if its copy is complete.
-    pub(super) fn on_archived(&mut self, position: Position, last: Option<Sequence>) {
+    pub fn on_archived(&mut self, position: ArchivedUpTo, last: Option<Sequence>) {
         if position.copy == self.copy {
             self.durable = self.durable.max(position.sequence);
             self.was_up_to_date |= last == Some(position.sequence);
@@ -141,8 +197,11 @@ impl ArchiveState {
     }
 
     /// Keeps a write from being acknowledged until it is durable, even with write-behind.
-    pub fn await_write(&mut self, sequence: Sequence) {
+    pub fn await_write(&mut self, sequence: Sequence, ctx: &mut impl Context) {
+        debug_assert!(self.last_awaited() < Some(sequence), "{sequence} is awaited out of order");
         self.awaited.push_back(sequence);
+        let now = ctx.instant();
+        ctx.resources_mut().archive.flush_awaited(now);
     }
 
     /// The last of those writes that is not durable yet.
@@ -164,10 +223,18 @@ impl ArchiveState {
         }
         self.awaited.front().map_or(Sequence(u64::MAX), |first| Sequence(first.0 - 1))
     }
-}
 
-/// Appends a snapshot: the changes that rebuild a copy from nothing.
-pub(super) fn write_snapshot(keyspace: &Keyspace, changes: &mut Changes) {
-    changes.push(ChangeRef::Clear);
-    keyspace.for_each_record(|change| changes.push(change));
+    /// Starts over for the copy that replaces this one.
+    pub fn reset(&mut self, queue: &mut ArchiveQueue) {
+        self.begin_copy(queue);
+        self.forget_awaited();
+        self.move_intents = MoveIntents::default();
+    }
+
+    /// The last write that counts toward a joining replica's promotion to serving. With write-behind, that is the last durable one.
+    #[inline]
+    pub fn promotion_limit(&self, membership: &Membership, limits: &Limits) -> Sequence {
+        let waits = matches!(limits.archiving, Archiving::Behind(_)) && !membership.serves();
+        if waits { self.durable } else { Sequence(u64::MAX) }
+    }
 }

@@ -13,10 +13,13 @@ use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::writes::WriteRef;
-use keyval_types::{RangeId, Sequence};
+use keyval_types::RangeId;
 
-use crate::chain::context::{Context, Limits, StoreContext};
-use crate::chain::replication::{Archiving, Dataset, Replication};
+use super::{ArchiveState, Archiving};
+use crate::context::{Context, Environment};
+use crate::dataset::Dataset;
+use crate::log::Log;
+use crate::membership::Membership;
 
 /// The names of the intents that may belong to a move. A rule can settle before they end, and their end must be durable all the same.
 #[derive(Clone, Debug, Default)]
@@ -39,15 +42,23 @@ impl MoveIntents {
     }
 }
 
-impl Replication {
+impl ArchiveState {
     /// Looks at the next write, which has just been queued for the archive.
     #[inline(never)]
-    pub(super) fn await_if_moving(&mut self, range: RangeId, write: WriteRef<'_>, ctx: &mut Context) {
-        let groups = &ctx.shared.groups;
+    pub fn await_if_moving(
+        &mut self,
+        membership: &Membership,
+        log: &Log,
+        range: RangeId,
+        write: WriteRef<'_>,
+        ctx: &mut impl Context,
+    ) {
+        let mesh = &ctx.env().mesh;
         // Keys may be moving by the head's table if that is not this node's.
-        let is_moving = groups.is_moving() || !self.is_head() && self.head_groups_version != groups.version();
+        let is_moving =
+            mesh.are_keys_moving() || !membership.is_head() && log.head_groups_version() != mesh.groups_version();
         if !is_moving && self.move_intents.0.is_empty()
-            || !matches!(ctx.shared.limits.archiving, Archiving::Behind(_))
+            || !matches!(ctx.env().limits.archiving, Archiving::Behind(_))
             || planted::is(Bug::MoveNotDurable)
         {
             return;
@@ -59,38 +70,18 @@ impl Replication {
             is_awaited |= self.move_intents.note(range, change, is_moving);
         });
         // An intent of database 0 may be stored in a range of any database.
-        if is_awaited || is_empty && is_moving && groups.holds_zero(range) {
-            self.await_next_write(ctx);
+        if is_awaited || is_empty && is_moving && mesh.holds_zero(range) {
+            self.await_write(log.next_sequence(), ctx);
         }
     }
 
-    /// Whether the last write can become clean before it is durable on all replicas. The head does not know how far the other archives
-    /// are, and the range may restart from any of them (guard G27). While keys move, a write without changes closes that gap.
-    pub fn may_commit_before_durable(&self, limits: &Limits) -> bool {
-        let last = self.applied.sequence;
-        let is_durable = last == Sequence(0) || self.successor.is_none() && self.archive.durable() >= last;
-        matches!(limits.archiving, Archiving::Behind(_)) && !is_durable && self.archive.last_awaited() != Some(last)
-    }
-
-    /// Starts an epoch. The dictionary that has brought it is newer than any under which a head wrote in an earlier one. All intents count
-    /// as parts of moves, because some may have arrived in a full copy or from an archive.
-    pub(super) fn reset_moves(&mut self, dataset: &impl Dataset, shared: &StoreContext) {
-        self.head_groups_version = 0;
-        if shared.groups.version() == 0 || !matches!(shared.limits.archiving, Archiving::Behind(_)) {
+    /// Starts an epoch. All intents count as parts of moves, because some may have arrived in a full copy or from an archive.
+    pub fn begin_epoch(&mut self, dataset: &impl Dataset, env: &Environment) {
+        if env.mesh.groups_version() == 0 || !matches!(env.limits.archiving, Archiving::Behind(_)) {
             return;
         }
         let intents =
             |range| dataset.keyspace(range).ledger(Ledger::Intents).map(move |(name, _)| (range, name.to_vec()));
-        self.move_intents.0 = self.ranges().iter().copied().flat_map(intents).collect();
-    }
-
-    /// The version of the table that travels with this replica's forwards.
-    #[inline]
-    pub(super) fn forwarded_groups_version(&self, shared: &StoreContext) -> u64 {
-        let holds_zero = || self.ranges().iter().any(|range| shared.groups.holds_zero(*range));
-        match shared.groups.version() {
-            version if version > 0 && self.is_head() && holds_zero() => version,
-            _ => self.head_groups_version,
-        }
+        self.move_intents.0 = self.ranges.ranges().iter().copied().flat_map(intents).collect();
     }
 }

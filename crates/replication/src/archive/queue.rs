@@ -6,7 +6,7 @@ use std::time::Duration;
 use keyval_faults::planted::{self, Bug};
 use keyval_types::{Instant, RangeId, Sequence};
 
-use crate::chain::context::Limits;
+use crate::limits::Limits;
 
 /// Flush early at this size, to bound the size of an archive record.
 const MAX_BATCH_BYTES: usize = 2 << 20;
@@ -41,7 +41,7 @@ impl Archiving {
 
 /// A store's changes that are not durable yet: those still being batched, and those handed to the archive.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ArchiveQueue {
+pub struct ArchiveQueue {
     /// The shards that have changed since the last flush.
     changed: Vec<RangeId>,
     /// The ranges that were dropped since the last flush.
@@ -74,23 +74,25 @@ struct PendingAppend {
     bytes: usize,
     /// The number of key changes up to and including these records.
     changes: u64,
-    copies: Vec<(RangeId, Position)>,
+    copies: Vec<(RangeId, ArchivedUpTo)>,
 }
 
 /// How far an archive record reaches: the id of the replica's copy, and the last write included.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Position {
+pub struct ArchivedUpTo {
     pub(super) copy: u64,
     pub(super) sequence: Sequence,
 }
 
 impl ArchiveQueue {
     /// Whether the archive is so far behind that writes have to wait for it.
+    #[inline]
     pub fn is_full(&self, limits: &Limits) -> bool {
         self.bytes() > limits.unarchived_bytes
     }
 
     /// The bytes of changes that are not durable yet.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.unflushed_bytes + self.in_flight_bytes
     }
@@ -111,6 +113,7 @@ impl ArchiveQueue {
     }
 
     /// When the next flush is due.
+    #[inline]
     pub fn deadline(&self) -> Option<Instant> {
         self.due
     }
@@ -123,9 +126,9 @@ impl ArchiveQueue {
     }
 
     /// Lists a shard for the next flush.
-    pub(super) fn list(&mut self, range: RangeId, now: Instant, limits: &Limits) {
+    pub(super) fn list(&mut self, range: RangeId, now: Instant, archiving: Archiving) {
         self.changed.push(range);
-        self.schedule(now, limits);
+        self.schedule(now, archiving);
     }
 
     pub(super) fn next_copy_id(&mut self) -> u64 {
@@ -134,13 +137,13 @@ impl ArchiveQueue {
     }
 
     /// Schedules the deletion of a range from the archive.
-    pub fn forget(&mut self, range: RangeId, now: Instant, limits: &Limits) {
+    pub fn forget(&mut self, range: RangeId, now: Instant, archiving: Archiving) {
         self.dropped.push(range);
-        self.schedule(now, limits);
+        self.schedule(now, archiving);
     }
 
-    fn schedule(&mut self, now: Instant, limits: &Limits) {
-        let Archiving::Behind(window) = limits.archiving else { return self.due = Some(now) };
+    fn schedule(&mut self, now: Instant, archiving: Archiving) {
+        let Archiving::Behind(window) = archiving else { return self.due = Some(now) };
         if planted::is(Bug::WindowSlides) {
             self.due = None;
         }
@@ -164,6 +167,7 @@ impl ArchiveQueue {
     }
 
     /// If a flush is due, returns the dropped ranges and the changed shards.
+    #[inline]
     pub fn take(&mut self, now: Instant) -> Option<(Vec<RangeId>, Vec<RangeId>)> {
         if self.unflushed_bytes < MAX_BATCH_BYTES && self.due.is_none_or(|due| now < due) {
             return None;
@@ -175,7 +179,7 @@ impl ArchiveQueue {
     }
 
     /// Records a flushed batch and returns its number. `snapshot_bytes` is the size of its snapshots, which were not counted as changes.
-    pub fn record_batch(&mut self, copies: Vec<(RangeId, Position)>, snapshot_bytes: usize) -> u64 {
+    pub fn record_batch(&mut self, copies: Vec<(RangeId, ArchivedUpTo)>, snapshot_bytes: usize) -> u64 {
         self.last += 1;
         let bytes = std::mem::take(&mut self.unflushed_bytes) + snapshot_bytes;
         self.in_flight_bytes += bytes;
@@ -184,7 +188,7 @@ impl ArchiveQueue {
     }
 
     /// Marks the batches up to `number` as durable. Returns the positions that they cover.
-    pub fn settle(&mut self, number: u64) -> Vec<(RangeId, Position)> {
+    pub fn settle(&mut self, number: u64) -> Vec<(RangeId, ArchivedUpTo)> {
         let mut copies = Vec::new();
         while let Some(batch) = self.in_flight.pop_front_if(|batch| batch.number <= number) {
             self.in_flight_bytes -= batch.bytes;

@@ -9,14 +9,14 @@
 
 use std::time::Duration;
 
-use crate::chain::context::Context;
-use crate::chain::replication::Replication;
-use crate::store::Effect;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::chain::{ChainMessage, Write};
-use keyval_messages::ownership::{Cause, Replica};
-use keyval_messages::writes::{Ending, Target, WriteRef};
-use keyval_types::{Epoch, Incarnation, Instant, NodeId};
+use keyval_messages::chain::ChainMessage;
+use keyval_messages::ownership::{Cause, Chain, Replica};
+use keyval_types::{Epoch, Instant, Stamp};
+
+use super::Authority;
+use crate::context::{Context, Effect, Peer};
+use crate::membership::Membership;
 
 /// How far a head has come in handing its range over to another replica. Within an epoch it only moves forward.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,16 +41,19 @@ enum Stage {
 }
 
 impl Handover {
-    pub fn accepts_writes(self) -> bool {
+    #[inline]
+    fn accepts_writes(self) -> bool {
         matches!(self.0, Stage::NotRequested | Stage::Requested | Stage::SealRequested)
     }
 
+    #[inline]
     pub fn is_released(self) -> bool {
         matches!(self.0, Stage::Released { .. }) && !planted::is(Bug::ReleasedAnswers)
     }
 
     /// When the head must tell the commander again that it has stopped accepting writes. None before the first report.
-    pub fn next_report(self, period: Duration) -> Option<Instant> {
+    #[inline]
+    fn next_report(self, period: Duration) -> Option<Instant> {
         match self.0 {
             Stage::Parked { reported_at } | Stage::Sealed { reported_at } => reported_at.map(|at| at + period),
             Stage::Released { reported_at } => Some(reported_at + period),
@@ -64,16 +67,6 @@ impl Handover {
             self.0 = stage;
         }
     }
-
-    /// Whether the head has yet to write the seal that the commander has asked for.
-    pub fn owes_seal(self) -> bool {
-        self.0 == Stage::SealRequested
-    }
-
-    fn is_report_due(self, ctx: &Context) -> bool {
-        !self.accepts_writes()
-            && self.next_report(ctx.shared.mesh.timing().heartbeat_interval()).is_none_or(|at| ctx.instant() >= at)
-    }
 }
 
 /// Tracks the `Released` message, with which a head promises to send no more replies, so that the next need not wait (guard G21).
@@ -82,7 +75,7 @@ pub(super) struct Releases {
     /// The head of this epoch has sent `Released`, and so never replies in this epoch again.
     is_received: bool,
     /// The previous epoch and its head. If that head's `Released` still arrives, this head need not wait for its leases to expire.
-    expected: Option<(Epoch, NodeId, Incarnation)>,
+    expected: Option<(Epoch, Peer)>,
 }
 
 impl Releases {
@@ -91,33 +84,23 @@ impl Releases {
         self.is_received
     }
 
-    /// Records a `Released` message of the current epoch, if it comes from that epoch's head.
-    pub fn receive(&mut self, head: &Replica, from: NodeId, incarnation: Incarnation) {
-        self.is_received |= (head.node, head.incarnation) == (from, incarnation);
-    }
-
     /// Expects a `Released` message from the head of the previous epoch.
     pub fn expect_from(&mut self, epoch: Epoch, head: &Replica) {
-        self.expected = Some((epoch, head.node, head.incarnation));
-    }
-
-    /// Whether a `Released` message of another epoch is the expected one. It can be late because the new chain travels separately.
-    pub fn receive_late(&mut self, epoch: Epoch, from: NodeId, incarnation: Incarnation) -> bool {
-        self.expected.take_if(|expected| *expected == (epoch, from, incarnation)).is_some()
+        self.expected = Some((epoch, (head.node, head.incarnation)));
     }
 }
 
-impl Replication {
-    /// Starts a handover of this range, at the commander's request.
-    pub fn park(&mut self) {
-        if self.is_head() {
+impl Authority {
+    /// Starts a handover, at the commander's request.
+    pub(crate) fn request_handover(&mut self, membership: &Membership) {
+        if membership.is_head() {
             self.handover.request(Stage::Requested);
         }
     }
 
     /// Prepares a split or merge, at the commander's request. All members must be serving.
-    pub fn request_seal(&mut self) {
-        if self.is_head() && self.serving == self.chain.holders.len() {
+    pub(crate) fn request_seal(&mut self, membership: &Membership) {
+        if membership.is_head() && !membership.has_joiner() {
             self.handover.request(Stage::SealRequested);
         }
     }
@@ -125,34 +108,25 @@ impl Replication {
     /// Whether this head has yet to write the seal that the commander has asked for.
     #[inline]
     pub fn owes_seal(&self) -> bool {
-        self.handover.owes_seal()
+        self.handover.0 == Stage::SealRequested
     }
 
-    /// Writes the seal, once it is requested and the other replicas are ready to acknowledge it.
+    /// Stops accepting writes, because the seal is written.
+    pub(crate) fn on_sealed(&mut self) {
+        assert!(self.owes_seal(), "a log is sealed unasked");
+        self.handover.0 = Stage::Sealed { reported_at: None };
+    }
+
+    /// Whether this head has yet to stop accepting writes for the handover that the commander has asked for.
     #[inline]
-    pub fn seal_if_requested(&mut self, ctx: &mut Context) {
-        if self.handover.owes_seal() && self.successors_have_acked() && self.accepts_writes(ctx) {
-            let seal = Write { changes: Vec::new(), recipe: None };
-            self.append(Target { range: self.id.first_range(), ending: Ending::Seal }, WriteRef::Apart(&seal), ctx);
-            self.handover.0 = Stage::Sealed { reported_at: None };
-            self.advance_clean(ctx);
-        }
+    pub(crate) fn owes_park(&self) -> bool {
+        self.handover.0 == Stage::Requested
     }
 
-    /// Whether all serving replicas after this one have acknowledged, in this epoch, the writes up to the commit point.
-    fn successors_have_acked(&self) -> bool {
-        let successor = self.successor.as_ref().filter(|successor| successor.serves);
-        successor.is_none_or(|successor| successor.has_acked && successor.acked >= self.clean)
-    }
-
-    /// Whether this head directly follows that head of that epoch, whose `Released` has not arrived yet.
-    pub fn has_succeeded(&self, (node, incarnation): (NodeId, Incarnation), epoch: Epoch) -> bool {
-        self.releases.expected == Some((epoch, node, incarnation))
-    }
-
-    /// Whether this head has been handed the shard, and the previous head's `Released` has not arrived yet.
-    pub(super) fn awaits_release(&self) -> bool {
-        self.releases.expected.is_some() && matches!(self.chain.cause, Cause::HandedOver { .. })
+    /// Stops accepting writes, because all serving replicas have adopted the epoch.
+    pub(crate) fn park(&mut self) {
+        assert!(self.owes_park(), "a head parks unasked");
+        self.handover.0 = Stage::Parked { reported_at: None };
     }
 
     /// Whether this head accepts no more writes in this epoch, because it is handing its range over.
@@ -161,40 +135,71 @@ impl Replication {
         !self.handover.accepts_writes()
     }
 
-    /// Tells the commander that the head is ready for a handover: it accepts no more writes, all are replicated, and their replies
-    /// are sent (guard G20). Repeats every heartbeat until the epoch changes. `prepare_successor` sends the next head what it needs
-    /// besides the log.
-    pub fn report_parked(
-        &mut self,
-        has_waiting_replies: bool,
-        prepare_successor: fn(&Self, &mut Context),
-        ctx: &mut Context,
-    ) {
+    pub(crate) fn is_sealed(&self) -> bool {
+        matches!(self.handover.0, Stage::Sealed { .. })
+    }
+
+    /// Whether this head sends no more replies in this epoch.
+    pub(crate) fn is_released(&self) -> bool {
+        self.handover.is_released()
+    }
+
+    /// When a parked head must tell the commander so again. None before the first report.
+    #[inline]
+    pub(crate) fn next_report(&self, period: Duration) -> Option<Instant> {
+        self.handover.next_report(period)
+    }
+
+    #[inline]
+    pub(crate) fn is_report_due(&self, ctx: &impl Context) -> bool {
+        self.is_parked()
+            && self.next_report(ctx.env().mesh.timing().heartbeat_interval()).is_none_or(|at| ctx.instant() >= at)
+    }
+
+    /// Tells the commander that every replica has the seal.
+    pub(crate) fn report_seal(&mut self, membership: &Membership, seal: Stamp, ctx: &mut impl Context) {
+        self.handover.0 = Stage::Sealed { reported_at: Some(ctx.instant()) };
+        ctx.emit(Effect::Sealed { shard: membership.id(), seal });
+    }
+
+    /// Tells the commander that the shard can be handed over, and releases it if possible.
+    pub(crate) fn report_parked(&mut self, membership: &Membership, ctx: &mut impl Context) {
         let now = ctx.instant();
-        if self.handover.0 == Stage::Requested && self.successors_have_acked() {
-            self.handover.0 = Stage::Parked { reported_at: None };
-        }
-        let is_sealed = matches!(self.handover.0, Stage::Sealed { .. });
-        let is_clean = self.is_clean() || is_sealed && planted::is(Bug::SealNotClean);
-        if !self.handover.is_report_due(ctx) || !is_clean || has_waiting_replies && !is_sealed {
-            return;
-        }
-        if is_sealed {
-            self.handover.0 = Stage::Sealed { reported_at: Some(now) };
-            return ctx.effects.push(Effect::Sealed { shard: self.id, seal: self.applied });
-        }
-        if !self.handover.is_released() {
-            prepare_successor(self, ctx);
-        }
+        let chain = membership.chain();
         // Once this head has waited out the leases of earlier heads, none of them can reply. So if it stops replying too, the next
         // head need not wait (guard G21).
-        let releases = self.handover.is_released() || !self.leases.is_waiting(now) && self.chain.serving().count() > 1;
-        self.handover.0 =
-            if releases { Stage::Released { reported_at: now } } else { Stage::Parked { reported_at: Some(now) } };
-        if releases {
-            let others: Vec<_> = self.chain.serving().map(|h| h.node).filter(|node| *node != ctx.shared.me).collect();
-            others.into_iter().for_each(|node| self.send(node, ChainMessage::Released, ctx));
+        if self.handover.is_released() || !self.leases.is_waiting(now) && chain.serving().count() > 1 {
+            self.handover.0 = Stage::Released { reported_at: now };
+            let me = ctx.env().me;
+            for other in chain.serving().filter(|replica| replica.node != me) {
+                membership.send(other.node, ChainMessage::Released, ctx);
+            }
+        } else {
+            self.handover.0 = Stage::Parked { reported_at: Some(now) };
         }
-        ctx.effects.push(Effect::Parked { range: self.id.first_range(), epoch: self.epoch });
+        ctx.emit(Effect::Parked { range: membership.id().first_range(), epoch: membership.epoch() });
+    }
+
+    /// Handles a `Released` message. That of the previous head can be late, because the new chain
+    /// travels separately.
+    pub(crate) fn on_released(&mut self, membership: &Membership, epoch: Epoch, sender: Peer, now: Instant) {
+        if epoch != membership.epoch() {
+            if self.releases.expected.take_if(|expected| *expected == (epoch, sender)).is_some() {
+                self.leases.end_wait(now);
+            }
+        } else if membership.is_member() {
+            let head = &membership.chain().holders[0];
+            self.releases.is_received |= (head.node, head.incarnation) == sender;
+        }
+    }
+
+    /// Whether this head directly follows that head of that epoch, whose `Released` has not arrived yet.
+    pub fn has_succeeded(&self, head: Peer, epoch: Epoch) -> bool {
+        self.releases.expected == Some((epoch, head))
+    }
+
+    /// Whether this head has been handed the shard, and the previous head's `Released` has not arrived yet.
+    pub(super) fn awaits_release(&self, chain: &Chain) -> bool {
+        self.releases.expected.is_some() && matches!(chain.cause, Cause::HandedOver { .. })
     }
 }

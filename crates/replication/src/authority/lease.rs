@@ -6,8 +6,7 @@
 
 use std::sync::Arc;
 
-use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::Replication;
+use crate::context::{Context, Environment};
 use keyval_control::heartbeat::{Lease, Leases};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Chain, ReplicaState};
@@ -15,7 +14,7 @@ use keyval_types::Instant;
 
 /// The leases that this node holds, which all ranges of a store share.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HeldLeases {
+pub struct HeldLeases {
     leases: Arc<Leases>,
     /// Incremented whenever the lease expiry that each range has cached becomes stale.
     round: u64,
@@ -25,16 +24,18 @@ pub(crate) struct HeldLeases {
 }
 
 impl HeldLeases {
+    /// Takes the leases that the heartbeat state machine reports.
     pub fn replace(&mut self, leases: Arc<Leases>) {
         self.leases = leases;
         self.invalidate_caches();
     }
 
     /// Makes every range recompute its lease expiry, which also depends on the adopted dictionary.
-    pub fn invalidate_caches(&mut self) {
+    pub(crate) fn invalidate_caches(&mut self) {
         self.round += 1;
     }
 
+    /// Records the time of the step that ends.
     #[cfg(feature = "planted")]
     pub fn finish_step(&mut self, now: Instant) {
         self.previous_step = now;
@@ -56,10 +57,10 @@ impl LeaseState {
     /// Whether earlier heads' leases have expired and this replica holds every lease that it needs. `chain` is dereferenced only if
     /// the cache is stale.
     #[inline]
-    pub fn is_valid(&mut self, chain: &Arc<Chain>, is_head: bool, ctx: &Context) -> bool {
-        let round = Some(ctx.shared.leases.round);
+    pub fn is_valid(&mut self, chain: &Arc<Chain>, is_head: bool, ctx: &impl Context) -> bool {
+        let round = Some(ctx.env().leases.round);
         if self.cached_round != round {
-            self.valid_until = lease_expiry(chain, is_head, ctx.shared);
+            self.valid_until = lease_expiry(chain, is_head, ctx.env());
             self.cached_round = round;
         }
         let now = lease_check_instant(ctx);
@@ -67,20 +68,21 @@ impl LeaseState {
     }
 
     /// Like [`LeaseState::is_valid`], without the cache.
-    pub fn is_valid_at(&self, now: Instant, chain: &Chain, is_head: bool, shared: &StoreContext) -> bool {
-        now >= self.wait_until && now < lease_expiry(chain, is_head, shared)
+    pub fn is_valid_at(&self, now: Instant, chain: &Chain, is_head: bool, env: &Environment) -> bool {
+        now >= self.wait_until && now < lease_expiry(chain, is_head, env)
     }
 
     /// Whether the cached expiry equals a freshly computed one.
-    #[cfg(test)]
-    pub fn is_cache_fresh(&self, chain: &Chain, is_head: bool, shared: &StoreContext) -> bool {
-        self.cached_round != Some(shared.leases.round) || self.valid_until == lease_expiry(chain, is_head, shared)
+    #[cfg(feature = "test-util")]
+    pub fn is_cache_fresh(&self, chain: &Chain, is_head: bool, env: &Environment) -> bool {
+        self.cached_round != Some(env.leases.round) || self.valid_until == lease_expiry(chain, is_head, env)
     }
 
     pub fn invalidate_cache(&mut self) {
         self.cached_round = None;
     }
 
+    #[inline]
     pub fn wait_until(&self) -> Instant {
         self.wait_until
     }
@@ -100,52 +102,26 @@ impl LeaseState {
     }
 }
 
-impl Replication {
-    /// Whether this replica may reply as the head now (guard G11). It must not have given up the range in a handover, earlier
-    /// heads' leases must have expired, and it must hold a lease from every other member. Call this after reading the value.
-    #[inline]
-    pub fn may_reply(&mut self, ctx: &Context) -> bool {
-        self.is_head() && !self.handover.is_released() && self.leases.is_valid(&self.chain, true, ctx)
-    }
-
-    /// Whether this replica may reply as the head at `now`. Bypasses the cache.
-    pub fn may_reply_at(&self, now: Instant, shared: &StoreContext) -> bool {
-        self.is_head() && !self.handover.is_released() && self.leases.is_valid_at(now, &self.chain, true, shared)
-    }
-
-    /// Whether a new head may execute commands while it waits for the old head's leases to expire, although it cannot reply yet.
-    /// The writes then replicate in the meantime. A head without other serving replicas would gain nothing.
-    ///
-    /// After a handover the wait is short, and a command must not run ahead of the watched keys, which
-    /// arrive just before `Released` (guard G34).
-    pub fn may_execute_early(&self, ctx: &Context) -> bool {
-        self.is_head()
-            && self.leases.is_waiting(ctx.instant())
-            && self.chain.serving().count() > 1
-            && !self.awaits_release()
-    }
-}
-
 /// The earliest expiry among the required leases.
 #[inline(never)]
-fn lease_expiry(chain: &Chain, is_head: bool, shared: &StoreContext) -> Instant {
-    let leases = &shared.leases.leases;
+fn lease_expiry(chain: &Chain, is_head: bool, env: &Environment) -> Instant {
+    let leases = &env.leases.leases;
     // After this instant the node has been out of touch with the commander for so long that it may be presumed dead (guard G24).
     let mut until = leases.silent_after.unwrap_or(Instant(u64::MAX));
     // A lease is needed from every other member of the chain, including loading and leaving ones (guard G12).
     let is_grantor = |state| state == ReplicaState::Serving || !planted::is(Bug::LoadingGivesNone);
-    for holder in chain.holders.iter().filter(|holder| holder.node != shared.me && is_grantor(holder.state)) {
+    for holder in chain.holders.iter().filter(|holder| holder.node != env.me && is_grantor(holder.state)) {
         let granted = leases.members.get(&holder.node).into_iter().flatten();
         // A lease is void unless it comes from the incarnation of the node that the chain lists (guard G1).
         let granted = granted.filter(|lease| lease.giver == holder.incarnation);
-        until = until.min(latest_valid(granted, chain, is_head, shared));
+        until = until.min(latest_valid(granted, chain, is_head, env));
     }
     // The only serving replica also needs a lease from the commander: nothing else would stop it when it is partitioned.
-    let alone = chain.serving().all(|holder| holder.node == shared.me);
+    let alone = chain.serving().all(|holder| holder.node == env.me);
     if alone && planted::is(Bug::SoleUnleased) {
         until = Instant(u64::MAX);
     } else if alone {
-        until = until.min(latest_valid(leases.commander.iter(), chain, is_head, shared));
+        until = until.min(latest_valid(leases.commander.iter(), chain, is_head, env));
     }
     until
 }
@@ -156,22 +132,23 @@ fn latest_valid<'a>(
     leases: impl Iterator<Item = &'a Lease>,
     chain: &Chain,
     is_head: bool,
-    shared: &StoreContext,
+    env: &Environment,
 ) -> Instant {
     let known =
-        shared.replica_reads.enabled_since().filter(|_| !is_head).map_or(chain.changed, |any| any.max(chain.changed));
+        env.replica_reads.enabled_since().filter(|_| !is_head).map_or(chain.changed, |any| any.max(chain.changed));
     leases
-        .filter(|lease| known <= lease.version && lease.version <= shared.mesh.version())
+        .filter(|lease| known <= lease.version && lease.version <= env.mesh.version())
         .map(|lease| lease.until)
         .max()
         .unwrap_or_default()
 }
 
 /// The instant at which leases are checked: that of this step, which is no earlier than the read of the value (guard G11).
-fn lease_check_instant(ctx: &Context) -> Instant {
+#[inline(always)]
+fn lease_check_instant(ctx: &impl Context) -> Instant {
     #[cfg(feature = "planted")]
     if planted::is(Bug::LeaseSeenBefore) {
-        return ctx.shared.leases.previous_step;
+        return ctx.env().leases.previous_step;
     }
     ctx.instant()
 }

@@ -9,15 +9,19 @@
 
 use std::collections::BTreeMap;
 
-use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::{Archiving, Replication};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Chain, MeshSettings, Replica};
 use keyval_types::{Instant, NodeId, Version};
 
+use super::Authority;
+use crate::archive::Archiving;
+use crate::context::{Context, Environment};
+use crate::log::Log;
+use crate::membership::Membership;
+
 /// What a store knows about whether replicas other than heads serve reads.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReplicaReads {
+pub struct ReplicaReads {
     /// The dictionary version since which any serving replica may serve reads. None if only heads do.
     enabled_since: Option<Version>,
     /// The dictionary version that last switched replica reads off.
@@ -28,43 +32,53 @@ pub(crate) struct ReplicaReads {
 
 impl ReplicaReads {
     /// Adopts the mesh's setting. When replica reads are switched off, other nodes may go on serving them for one more lease.
-    pub fn adopt(&mut self, now: Instant, settings: &MeshSettings) {
+    pub(crate) fn adopt(&mut self, now: Instant, settings: &MeshSettings) {
         if self.disabled_in != settings.read_any_until {
             self.lingering_until = now + settings.timing.for_grantor(settings.timing.lease());
         }
-        (self.enabled_since, self.disabled_in) = (settings.read_any, settings.read_any_until);
+        self.enabled_since = settings.read_any;
+        self.disabled_in = settings.read_any_until;
     }
 
-    pub fn enabled_since(&self) -> Option<Version> {
+    pub(crate) fn enabled_since(&self) -> Option<Version> {
         self.enabled_since
     }
 
     /// Whether any node may be serving replica reads at this instant, even one with an outdated dictionary.
-    pub(in crate::chain) fn may_be_served(&self, now: Instant) -> bool {
+    #[inline]
+    pub fn may_be_served(&self, now: Instant) -> bool {
         self.enabled_since.is_some() || now < self.lingering_until
     }
 }
 
-impl Replication {
+/// Whether settings and role allow reads at this replica. A write-through archive rules them out: a replica knows that a write
+/// is durable on the replicas after it, but not on those before it. So does a table of key groups that is older than the head's,
+/// by which a key that has moved away would seem absent.
+#[inline]
+fn allows_replica_reads(membership: &Membership, log: &Log, env: &Environment) -> bool {
+    env.replica_reads.enabled_since().is_some()
+        && env.limits.archiving != Archiving::Through
+        && membership.serves()
+        && !membership.is_head()
+        && log.head_groups_version() <= env.mesh.groups_version()
+}
+
+impl Authority {
     /// Whether this replica, which is not the head, may serve reads now.
-    pub fn serves_replica_reads(&mut self, ctx: &Context) -> bool {
-        self.allows_replica_reads(ctx.shared) && self.leases.is_valid(&self.chain, false, ctx)
+    #[inline]
+    pub(crate) fn serves_replica_reads(&mut self, membership: &Membership, log: &Log, ctx: &impl Context) -> bool {
+        allows_replica_reads(membership, log, ctx.env()) && self.leases.is_valid(membership.chain(), false, ctx)
     }
 
-    /// Like `serves_replica_reads`, at `now` and without the cached lease expiry.
-    pub fn serves_replica_reads_at(&self, now: Instant, shared: &StoreContext) -> bool {
-        self.allows_replica_reads(shared) && self.leases.is_valid_at(now, &self.chain, false, shared)
-    }
-
-    /// Whether settings and role allow reads at this replica. A write-through archive rules them out: a replica knows that a write
-    /// is durable on the replicas after it, but not on those before it. So does a table of key groups that is older than the head's,
-    /// by which a key that has moved away would seem absent.
-    fn allows_replica_reads(&self, shared: &StoreContext) -> bool {
-        shared.replica_reads.enabled_since().is_some()
-            && shared.limits.archiving != Archiving::Through
-            && self.serves()
-            && !self.is_head()
-            && self.head_groups_version <= shared.groups.version()
+    /// Like [`Authority::serves_replica_reads`], at `now` and without the cached lease expiry.
+    pub(crate) fn serves_replica_reads_at(
+        &self,
+        now: Instant,
+        membership: &Membership,
+        log: &Log,
+        env: &Environment,
+    ) -> bool {
+        allows_replica_reads(membership, log, env) && self.leases.is_valid_at(now, membership.chain(), false, env)
     }
 
     /// Until this instant, another replica may have answered a read with a value that is older than this replica's (guard T16). It may
@@ -73,7 +87,7 @@ impl Replication {
         self.stale_reads_until
     }
 
-    pub(super) fn note_stale_reads(&mut self, until: Instant) {
+    pub(crate) fn note_stale_reads(&mut self, until: Instant) {
         self.stale_reads_until = self.stale_reads_until.max(until);
     }
 
@@ -81,34 +95,43 @@ impl Replication {
     /// `has_unknown_grants`, this replica did not serve in every epoch, so others may have granted leases that it does not know of.
     pub(super) fn freeze_clean(
         &mut self,
+        membership: &Membership,
         before: &Chain,
         has_unknown_grants: bool,
         promises: &BTreeMap<NodeId, Instant>,
-        ctx: &Context,
+        ctx: &impl Context,
     ) {
         // The leases that other nodes grant depend on their own clocks and dictionaries. So a replica that cannot know those leases
         // waits if replica reads were ever on.
-        let may_be_read = ctx.shared.replica_reads.may_be_served(ctx.instant())
-            || has_unknown_grants && ctx.shared.replica_reads.disabled_in.is_some();
+        let may_be_read = ctx.env().replica_reads.may_be_served(ctx.instant())
+            || has_unknown_grants && ctx.env().replica_reads.disabled_in.is_some();
         if !may_be_read || planted::is(Bug::ReaderForgotten) {
             return;
         }
-        let serves =
-            |node, incarnation| self.chain.replica(node, incarnation).is_some_and(|holder| holder.state.serves());
+        let serves = |node, incarnation| {
+            membership.chain().replica(node, incarnation).is_some_and(|holder| holder.state.serves())
+        };
         // A head that has sent `Released` in a handover sends no more replies in that epoch, so its lease need not be waited out
         // (guard G21).
         let released = before.head().filter(|_| self.releases.is_received()).map(|head| head.node);
         let is_gone = |holder: &&Replica| !serves(holder.node, holder.incarnation) && released != Some(holder.node);
         let gone = before.serving().filter(is_gone);
         let granted_until = gone.filter_map(|holder| promises.get(&holder.node)).max().copied();
-        let timing = ctx.shared.mesh.timing();
+        let timing = ctx.env().mesh.timing();
         let unknown_until = has_unknown_grants.then(|| ctx.instant() + timing.for_grantor(timing.lease()));
         self.clean_frozen_until =
             granted_until.into_iter().chain(unknown_until).fold(self.clean_frozen_until, Instant::max);
     }
 
+    /// When the commit point may advance again. None unless a removed replica may still serve reads (guard G26).
+    #[inline]
+    pub(crate) fn clean_frozen_until(&self, now: Instant) -> Option<Instant> {
+        self.is_clean_frozen(now).then_some(self.clean_frozen_until)
+    }
+
     /// Whether the commit point must not advance, because a removed replica may still serve reads (guard G26).
-    pub fn is_clean_frozen(&self, ctx: &Context) -> bool {
-        ctx.instant() < self.clean_frozen_until
+    #[inline]
+    pub fn is_clean_frozen(&self, now: Instant) -> bool {
+        now < self.clean_frozen_until
     }
 }

@@ -27,7 +27,7 @@ const MAX_DOUBLINGS: u32 = 4;
 
 /// A rate limiter for full copies, which decides which range sends its next message, and when.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Budget {
+pub struct Budget {
     /// When the next message of a full copy may be sent.
     next: Instant,
     /// The ranges that wait to send, each with whether it is under-replicated. Under-replicated ranges come first.
@@ -89,6 +89,7 @@ impl Budget {
     }
 
     /// Gives the turn to the next waiting range, if a turn is due.
+    #[inline]
     pub fn next_range(&mut self, now: Instant) -> Option<RangeId> {
         let is_due = self.next <= now;
         self.current = self.waiting.pop_front_if(|_| is_due).map(|(range, _)| range);
@@ -109,6 +110,7 @@ impl Budget {
     }
 
     /// When the next waiting range gets its turn.
+    #[inline]
     pub fn deadline(&self) -> Option<Instant> {
         (!self.waiting.is_empty()).then_some(self.next)
     }

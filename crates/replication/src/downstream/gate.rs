@@ -10,7 +10,7 @@ use keyval_types::{Instant, Sequence};
 
 /// Whether acknowledgements wait for the joining replica (closed) or not (open). Each epoch starts with an open gate.
 #[derive(Clone, Debug, Default)]
-pub(in crate::chain::replication) struct CatchUpGate(Option<Closed>);
+pub(super) struct CatchUpGate(Option<Closed>);
 
 #[derive(Clone, Debug)]
 struct Closed {
@@ -27,6 +27,7 @@ impl CatchUpGate {
     }
 
     /// When the joining replica was last reported to the commander as caught up.
+    #[inline]
     pub fn reported_at(&self) -> Option<Instant> {
         self.0.as_ref()?.reported_at
     }

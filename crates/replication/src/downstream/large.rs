@@ -21,7 +21,7 @@ pub(super) struct LargeValue {
 
 /// A piece of a large value.
 #[derive(Clone, Debug)]
-pub(in crate::chain::replication) struct Piece {
+pub(crate) struct Piece {
     /// The value's key. It is sent with the first piece only and is empty in the others, because a key may be long too.
     pub key: Bytes,
     /// The offset of `data` in the value.

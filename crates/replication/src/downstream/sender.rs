@@ -1,13 +1,23 @@
 //! The sending end of a full copy: decides which message (*part*) comes next, builds it, and tracks the joining replica's confirmations.
+//!
+//! An interrupted copy is resumed at its first unconfirmed range (guard G18 in docs/internals/protocol.md).
+//! After a broken link, a stall or a new epoch, the joiner keeps the ranges that are complete, and
+//! the source remembers a [`Checkpoint`]: what the joiner has confirmed. Both last only while the
+//! two stay neighbours in one generation, so the kept ranges are from this source's history.
+//!
+//! The next copy then opens with an empty `Streamed` message in place of a chunk. Its frame names
+//! the first range to be sent. Once the joiner has confirmed that, the writes since the checkpoint
+//! follow, and then the remaining ranges. A joiner that lacks the earlier ranges refuses, and the
+//! source then starts from the first range.
 
 use std::collections::VecDeque;
 
 use super::large::LargeValue;
-use super::resume::Checkpoint;
+use super::stall_timeout;
 use super::window::Share;
-use super::{ENTRY_BYTES, stall_timeout};
-use crate::chain::context::{Context, Limits, TransferCounters};
-use crate::chain::replication::backlog::Backlog;
+use crate::context::{Context, TransferCounters};
+use crate::limits::Limits;
+use crate::log::{Backlog, ENTRY_BYTES};
 use keyval_engine::keyspace::{Keyspace, RecordKey, Records};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
@@ -20,7 +30,7 @@ const MAX_WRITE_CHUNKS: usize = 4;
 
 /// The full copies that are sent to one successor in one epoch. They are numbered from 1.
 #[derive(Clone, Debug, Default)]
-pub(in crate::chain::replication) struct TransferSender {
+pub(super) struct TransferSender {
     current: Option<Box<OutgoingTransfer>>,
     /// The number of full copies started in this epoch.
     started: u32,
@@ -28,6 +38,15 @@ pub(in crate::chain::replication) struct TransferSender {
     newest_seen: u32,
     /// What the successor has confirmed of the last copy, if the next one can continue from there.
     checkpoint: Option<Checkpoint>,
+}
+
+/// How far a copy has got.
+#[derive(Clone, Copy, Debug)]
+struct Checkpoint {
+    /// The number of complete ranges. It is not zero, and only in a rewind that of all ranges.
+    ranges: usize,
+    /// The last write that those ranges reflect.
+    sent: Stamp,
 }
 
 /// The sender's state of a full copy in progress.
@@ -79,6 +98,7 @@ impl TransferSender {
         Self { checkpoint: self.checkpoint, ..Self::default() }
     }
 
+    #[inline]
     pub fn is_active(&self) -> bool {
         self.current.is_some()
     }
@@ -99,9 +119,9 @@ impl TransferSender {
     }
 
     /// Whether a copy is in progress that has not stalled, and is newer than copy number `refused`, which the successor has given up.
-    pub(super) fn is_healthy(&self, refused: u32, ctx: &Context) -> bool {
+    pub(super) fn is_healthy(&self, refused: u32, ctx: &impl Context) -> bool {
         let Some(transfer) = &self.current else { return false };
-        let timing = ctx.shared.mesh.timing();
+        let timing = ctx.env().mesh.timing();
         // The first message of a resumed copy is short, so its confirmation is due soon.
         let is_resuming = transfer.awaits_consent() && !transfer.is_read();
         let timeout = if is_resuming { timing.failure_timeout * 2 } else { stall_timeout(timing) };
@@ -117,11 +137,11 @@ impl TransferSender {
 
     /// Starts the next transfer, at the checkpoint if the backlog has the writes since then. The
     /// caller has cancelled the previous one.
-    pub(super) fn start(&mut self, share: Share, backlog: &Backlog, ranges: usize, ctx: &mut Context) {
-        let most = ctx.shared.limits.streaming_bytes;
+    pub(super) fn start(&mut self, share: Share, backlog: &Backlog, ranges: usize, ctx: &mut impl Context) {
+        let most = ctx.env().limits.streaming_bytes;
         self.checkpoint.take_if(|it| !backlog.knows(it.sent) || backlog.bytes_after(it.sent.sequence) > most);
         self.start_at(self.checkpoint, share, backlog, ranges, ctx);
-        ctx.shared.transfers.streamings += 1;
+        ctx.resources_mut().transfers.streamings += 1;
     }
 
     /// Starts a rewind, and returns its number. That is a copy which resumes behind the last range,
@@ -132,7 +152,7 @@ impl TransferSender {
         common: Stamp,
         backlog: &Backlog,
         ranges: usize,
-        ctx: &mut Context,
+        ctx: &mut impl Context,
     ) -> u32 {
         assert!(!self.may_drop_copy(), "a rewind begins while a full copy may arrive");
         self.checkpoint = None;
@@ -150,7 +170,7 @@ impl TransferSender {
         share: Share,
         backlog: &Backlog,
         ranges: usize,
-        ctx: &Context,
+        ctx: &impl Context,
     ) -> &mut OutgoingTransfer {
         self.started += 1;
         self.current.insert(Box::new(OutgoingTransfer {
@@ -171,13 +191,13 @@ impl TransferSender {
     }
 
     /// Ends the copy in progress, and frees the flow-control room of its unconfirmed messages.
-    pub fn cancel(&mut self, ctx: &mut Context) {
+    pub fn cancel(&mut self, ctx: &mut impl Context) {
         let Some(transfer) = self.current.take() else { return };
-        ctx.shared.window.release(transfer.share, transfer.next_part - transfer.received);
+        ctx.resources_mut().window.release(transfer.share, transfer.next_part - transfer.received);
     }
 
     /// Ends the copy in progress if its number is at most `streaming`. The joiner has kept nothing of it.
-    pub(super) fn on_declined(&mut self, streaming: u32, ctx: &mut Context) {
+    pub(super) fn on_declined(&mut self, streaming: u32, ctx: &mut impl Context) {
         self.note_seen(streaming);
         if self.started <= streaming {
             self.cancel(ctx);
@@ -204,10 +224,10 @@ impl TransferSender {
     }
 
     /// When a message must be sent regardless of the bandwidth limit, so that the joining replica does not time out.
-    pub(super) fn keepalive_at(&self, ctx: &Context) -> Option<Instant> {
+    pub(super) fn keepalive_at(&self, ctx: &impl Context) -> Option<Instant> {
         let transfer = self.current.as_ref()?;
-        (!transfer.is_read() && ctx.shared.limits.moving.is_some())
-            .then(|| transfer.confirmed_at + stall_timeout(ctx.shared.mesh.timing()) / 2)
+        (!transfer.is_read() && ctx.env().limits.moving.is_some())
+            .then(|| transfer.confirmed_at + stall_timeout(ctx.env().mesh.timing()) / 2)
     }
 
     /// What the copy in progress should do next. None if there is no copy, or if it must wait for a confirmation.
@@ -240,7 +260,7 @@ impl TransferSender {
     }
 
     /// Builds the first message of a resumed copy.
-    pub(super) fn next_resumption(&mut self, ctx: &mut Context) -> Option<ChainMessage> {
+    pub(super) fn next_resumption(&mut self, ctx: &mut impl Context) -> Option<ChainMessage> {
         let transfer = self.current.as_mut()?;
         let part = transfer.begin_part(ctx);
         transfer.end_part();
@@ -249,11 +269,16 @@ impl TransferSender {
     }
 
     /// Builds the copy's next message from the client writes that the joining replica lacks.
-    pub(super) fn next_writes(&mut self, backlog: &Backlog, limit: usize, ctx: &mut Context) -> Option<ChainMessage> {
+    pub(super) fn next_writes(
+        &mut self,
+        backlog: &Backlog,
+        limit: usize,
+        ctx: &mut impl Context,
+    ) -> Option<ChainMessage> {
         let transfer = self.current.as_mut()?;
         let part = transfer.begin_part(ctx);
         let commands_after = planted::is(Bug::RecipesToJoiner).then_some(Sequence(0));
-        let batch = backlog.batch_after(transfer.sent, commands_after, limit, &mut ctx.shared.sent);
+        let batch = backlog.batch_after(transfer.sent, commands_after, limit, &mut ctx.resources_mut().sent);
         // The writes that have piled up during an interruption are no reason to delay clients.
         if transfer.resumed_at.is_none_or(|resumed_at| batch.last.sequence > resumed_at) {
             transfer.writes += batch.bytes;
@@ -269,30 +294,30 @@ impl TransferSender {
         range: (&Keyspace, Stamp),
         applied: Stamp,
         limit: usize,
-        ctx: &mut Context,
+        ctx: &mut impl Context,
     ) -> Option<(ChainMessage, usize)> {
         let transfer = self.current.as_mut()?;
         let part = transfer.begin_part(ctx);
         // The chunk is read now, so it reflects every write applied so far. Earlier writes have already been sent.
         transfer.sent = applied;
         transfer.writes = 0;
-        let before = ctx.shared.transfers;
-        let message = transfer.next_records(range, part, limit, &mut ctx.shared.transfers);
+        let before = ctx.resources().transfers;
+        let message = transfer.next_records(range, part, limit, &mut ctx.resources_mut().transfers);
         transfer.end_part();
-        let after = ctx.shared.transfers;
+        let after = ctx.resources().transfers;
         let count = (after.entries_streamed - before.entries_streamed) as usize;
         Some((message, (after.bytes_streamed - before.bytes_streamed) as usize + count * ENTRY_BYTES))
     }
 
     /// Handles the joining replica's confirmation of all messages of copy `number` up to `part`.
-    pub(super) fn on_received(&mut self, number: u32, part: u32, ctx: &mut Context) {
+    pub(super) fn on_received(&mut self, number: u32, part: u32, ctx: &mut impl Context) {
         self.note_seen(number);
         let Some(transfer) = &mut self.current else { return };
         if transfer.number != number || part >= transfer.next_part || part < transfer.received {
             return;
         }
         let count = part + 1 - transfer.received;
-        ctx.shared.window.release(transfer.share, count);
+        ctx.resources_mut().window.release(transfer.share, count);
         self.checkpoint = transfer.checkpoints.drain(..count as usize).next_back().flatten();
         transfer.received = part + 1;
         transfer.confirmed_at = ctx.instant();
@@ -306,10 +331,10 @@ impl OutgoingTransfer {
     }
 
     /// Counts the copy's next message as in flight, and returns its number.
-    fn begin_part(&mut self, ctx: &mut Context) -> u32 {
+    fn begin_part(&mut self, ctx: &mut impl Context) -> u32 {
         let part = self.next_part;
         self.next_part += 1;
-        ctx.shared.window.take(self.share);
+        ctx.resources_mut().window.take(self.share);
         part
     }
 

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::chain::context::Limits;
+use crate::limits::Limits;
 use keyval_types::{NodeId, RangeId};
 
 /// The flow-control window that a full copy's messages count toward. It is fixed when the copy starts.
@@ -21,7 +21,7 @@ pub(super) enum Share {
 
 /// Counts the unconfirmed messages of a store's full copies, and queues the ranges that wait to send more.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Window {
+pub struct Window {
     /// The number of unconfirmed messages in each flow-control window that has any.
     parts: BTreeMap<Share, u32>,
     /// The waiting ranges in order of arrival, by the window in which they need room. No queue is empty.
@@ -56,6 +56,7 @@ impl Window {
     }
 
     /// The next waiting range that has room to send. Ranges exempt from the per-node windows go first, then under-replicated ones.
+    #[inline]
     pub fn next_range(&mut self, limits: &Limits) -> Option<RangeId> {
         let share = self.waiting.keys().copied().find(|share| self.has_room(*share, limits))?;
         let ranges = self.waiting.get_mut(&share)?;

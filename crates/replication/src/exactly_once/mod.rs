@@ -1,5 +1,5 @@
 //! What the senders of writes share, so that a write whose reply is lost can be sent again and still runs once. The design follows RIFL
-//! (Lee et al., SOSP 2015). docs/internals/protocol.md has the guards, and `chain::replication::replies` is the other end.
+//! (Lee et al., SOSP 2015). docs/internals/protocol.md has the guards, and `replies` is the other end.
 //!
 //! - A sender numbers each write. It also numbers a read that a write to the same range follows, because a repeated read could see that write.
 //! - The number and the reply travel down the chain with the write. So any later head either has both or neither.
@@ -21,7 +21,7 @@ pub fn needs_numbers(dictionary: &Dictionary) -> bool {
 }
 
 /// The refusal of a command that may not be sent again, because a later one may have been applied.
-pub(crate) fn overtaken() -> Reply {
+pub fn overtaken() -> Reply {
     Reply::error(
         "TRYAGAIN the range moved and a later command of this connection was executed first; nothing was applied",
     )

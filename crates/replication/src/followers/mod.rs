@@ -1,19 +1,28 @@
 //! Keeps recent writes in the backlog for *followers*: backups and mirrors, which read the log without joining the chain.
 //!
 //! No write waits for a follower to read it. One that falls behind the backlog copies the range again.
+//!
+//! # Invariants
+//!
+//! - All state here ends by itself within a minute of the last request.
+//! - A cut holds writes for at most `MAX_HOLD` (guard L1 in docs/internals/protocol.md).
 
 mod older;
 
 use std::time::Duration;
 
-use keyval_messages::writes::WriteRef;
-use keyval_types::{Epoch, FeatureLevel, Instant, RangeId, Sequence, ShardId, Stamp};
+use keyval_faults::planted::{self, Bug};
+use keyval_types::{Instant, Sequence, ShardId};
 
-pub(crate) use self::older::OlderFollower;
-use self::older::OlderFollowers;
-use crate::chain::context::Context;
-use crate::chain::replication::Replication;
-use crate::chain::replication::backlog::Backlog;
+pub use self::older::{OlderFollower, OlderFollowers};
+use crate::context::Context;
+use crate::log::Log;
+
+/// The longest that a head holds writes, if the second round of a cut does not arrive.
+const MAX_HOLD: Duration = Duration::from_millis(50);
+
+/// How long the backlog of a shard outlasts its split or merge.
+const EARLIER_BACKLOG_LIFETIME: Duration = Duration::from_secs(10);
 
 /// How long after a backup's last `MESH FOLLOW` the head keeps recent writes for it, even if the range has no other replica.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,16 +64,16 @@ struct StoredWrites {
 
 /// What a replica remembers of its followers. Only a head is asked by them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Followers {
+pub struct Followers {
     /// Until this instant a follower may ask for recent writes.
     until: Option<Instant>,
     /// The last write that a mirror has read.
     mirrored: Option<Sequence>,
     stored: StoredWrites,
     /// Until this instant the head makes no write, because a continuous backup is taking a cut.
-    pub held_until: Instant,
+    held_until: Instant,
     /// Until this instant the ranges keep the backlogs of their earlier shards.
-    pub earlier_until: Option<Instant>,
+    earlier_until: Option<Instant>,
     /// Until this instant a follower may ask that does not know the drop of a collection.
     without_drops_until: Instant,
     older: OlderFollowers,
@@ -74,124 +83,112 @@ pub(super) struct Followers {
 
 impl Followers {
     #[inline]
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.until.is_some()
     }
 
     /// The followers of a fragment, whose backlog is gone.
-    pub fn without_mirror(&self) -> Self {
+    pub(crate) fn without_mirror(&self) -> Self {
         Self { mirrored: None, older: OlderFollowers::default(), ..*self }
     }
 
     /// Adds the followers of a fragment.
-    pub fn inherit(&mut self, other: &Self) {
+    pub(crate) fn inherit(&mut self, other: &Self) {
         self.until = self.until.max(other.until);
         self.earlier_until = self.earlier_until.max(other.earlier_until);
         self.without_drops_until = self.without_drops_until.max(other.without_drops_until);
     }
 
-    /// The last write that a mirror has read, if the backlog has room for all later ones. `share` is its usual size.
-    pub fn floor(&self, shard: ShardId, backlog: &Backlog, share: usize, ctx: &mut Context) -> Option<Sequence> {
-        let read = self.mirrored.filter(|read| *read >= backlog.base().sequence)?;
-        let unread = backlog.bytes_after(read);
-        let until = self.until?;
-        // All extensions together take at most an eighth of the store's memory.
-        let most = MAX_EXTENDED_BYTES.min(ctx.shared.limits.memory / 8 / MAX_EXTENDED_RANGES);
-        let fits =
-            unread <= share || unread <= most && ctx.shared.extended_backlogs.admit(shard, ctx.now.instant, until);
-        fits.then_some(read)
-    }
-}
-
-impl Replication {
-    /// The position of a follower that has all writes to a range.
-    pub fn last_write_to(&self, range: RangeId) -> Stamp {
-        self.ranges[range].last_write
-    }
-
-    /// The epoch in which a range last started empty.
-    pub fn begun(&self, range: RangeId) -> Epoch {
-        self.shard.as_ref().map_or(self.chain.begun, |shard| shard.begun_of(range, &self.chain))
-    }
-
-    /// Whether the backlog has all writes to a range after this one.
-    pub fn has_writes_after(&self, range: RangeId, previous: Stamp) -> bool {
-        previous == self.ranges[range].kept_after || self.backlog.knows(previous)
-    }
-
-    /// The writes to a range after `previous`, for which [`Replication::has_writes_after`] must hold.
-    pub fn writes_after(&self, range: RangeId, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
-        let is_behind = previous.sequence < self.last_write_to(range).sequence;
-        self.backlog.writes_to(range, if is_behind { previous.sequence } else { self.applied.sequence })
-    }
-
-    /// Keeps recent writes for a follower for `FOLLOWER_TIMEOUT`, even if there is no other replica.
-    pub fn keep_for_follower(&mut self, ctx: &Context) {
-        self.followers.until = Some(ctx.instant() + FOLLOWER_TIMEOUT);
-        self.sole = false;
-    }
-
-    /// Notes a follower that needs the deletion of each element of a collection.
-    pub fn avoid_drops(&mut self, ctx: &Context) {
-        self.followers.without_drops_until = ctx.instant() + FOLLOWER_TIMEOUT;
-    }
-
-    /// Whether all followers understand the drop of a collection.
-    pub fn may_drop(&self, ctx: &Context) -> bool {
-        ctx.instant() >= self.followers.without_drops_until
+    /// Keeps recent writes for a follower for a minute, even if there is no other replica.
+    pub fn keep_writes(&mut self, now: Instant) {
+        self.until = Some(now + FOLLOWER_TIMEOUT);
     }
 
     /// Also keeps all writes after `read`, as far as there is room. A shard of several ranges has the shares of
     /// them all, which is room enough.
-    pub fn keep_for_mirror(&mut self, read: Sequence, ctx: &mut Context) {
-        self.keep_for_follower(ctx);
-        self.note_mirror(ctx);
-        self.followers.mirrored = (self.ranges.len() == 1).then_some(read.max(self.backlog.base().sequence));
-        ctx.shared.extended_backlogs.release(self.id);
+    pub(crate) fn keep_unmirrored(&mut self, shard: ShardId, log: &Log, read: Sequence, ctx: &mut impl Context) {
+        self.keep_writes(ctx.instant());
+        self.mirrored = (log.ranges().len() == 1).then_some(read.max(log.backlog().base().sequence));
+        ctx.resources_mut().extended_backlogs.release(shard);
+    }
+
+    /// The last write that a mirror has read, if the backlog has room for all later ones. `share` is its usual size.
+    pub(crate) fn floor(&self, shard: ShardId, log: &Log, share: usize, ctx: &mut impl Context) -> Option<Sequence> {
+        let read = self.mirrored.filter(|read| *read >= log.backlog().base().sequence)?;
+        let unread = log.backlog().bytes_after(read);
+        let until = self.until?;
+        let now = ctx.instant();
+        // All extensions together take at most an eighth of the store's memory.
+        let most = MAX_EXTENDED_BYTES.min(ctx.env().limits.memory / 8 / MAX_EXTENDED_RANGES);
+        let fits = unread <= share || unread <= most && ctx.resources_mut().extended_backlogs.admit(shard, now, until);
+        fits.then_some(read)
+    }
+
+    /// Notes a follower that needs the deletion of each element of a collection.
+    pub fn avoid_drops(&mut self, now: Instant) {
+        self.without_drops_until = now + FOLLOWER_TIMEOUT;
+    }
+
+    /// Whether all followers understand the drop of a collection.
+    pub fn understand_drops(&self, now: Instant) -> bool {
+        now >= self.without_drops_until
+    }
+
+    /// Begins the hold of writes in the first round of a cut, or ends it in the second.
+    pub(crate) fn mark_cut(&mut self, holds: bool, now: Instant) {
+        self.held_until = if holds && !planted::is(Bug::CutUnheld) { now + MAX_HOLD } else { Instant(0) };
+    }
+
+    /// Until this instant the head makes no write, because a continuous backup is taking a cut.
+    #[inline]
+    pub(crate) fn held_until(&self) -> Instant {
+        self.held_until
     }
 
     /// The size of the writes that the continuous backup may not have stored. Every replica keeps
     /// those, because the backup's node may crash together with the head (guard L4).
-    pub(super) fn unstored_bytes(&mut self, ctx: &Context) -> usize {
-        let Some(stored_ms) = ctx.shared.mesh.backup_log_ms() else { return 0 };
-        let stored = &mut self.followers.stored;
+    #[inline]
+    pub(crate) fn unstored_bytes(&mut self, log: &Log, ctx: &impl Context) -> usize {
+        let Some(stored_ms) = ctx.env().mesh.backup_log_ms() else { return 0 };
+        let stored = &mut self.stored;
         if stored_ms >= stored.pending_ms {
             *stored =
-                StoredWrites { last: stored.pending, pending: self.applied.sequence, pending_ms: ctx.now.wall_ms };
+                StoredWrites { last: stored.pending, pending: log.applied().sequence, pending_ms: ctx.now().wall_ms };
         }
-        self.backlog.bytes_after(stored.last)
+        log.backlog().bytes_after(stored.last)
     }
 
     /// The followers of older releases.
-    pub(crate) fn older_followers(&mut self, ctx: &Context) -> &mut OlderFollowers {
-        self.followers.older_check.get_or_insert(ctx.instant() + FOLLOWER_TIMEOUT);
-        &mut self.followers.older
+    pub fn older(&mut self, now: Instant) -> &mut OlderFollowers {
+        self.older_check.get_or_insert(now + FOLLOWER_TIMEOUT);
+        &mut self.older
     }
 
-    /// Stops keeping recent writes for followers that have timed out.
-    pub(super) fn forget_follower(&mut self, ctx: &Context) {
-        let has_timed_out = self.followers.until.is_some_and(|until| ctx.instant() >= until);
-        if self.followers.earlier_until.take_if(|until| has_timed_out || ctx.instant() >= *until).is_some() {
-            self.ranges.values_mut().iter_mut().for_each(|log| log.earlier = None);
-        }
-        if self.followers.older_check.is_some_and(|check| ctx.instant() >= check) {
-            self.followers.older.expire(ctx.instant());
-            self.followers.older_check = Some(ctx.instant() + FOLLOWER_TIMEOUT);
+    /// Records that the ranges keep the backlog of a shard that ends.
+    pub(crate) fn on_earlier_backlog_kept(&mut self, now: Instant) {
+        self.earlier_until = Some(now + EARLIER_BACKLOG_LIFETIME);
+    }
+
+    /// Forgets the followers that have timed out. Returns whether the backlogs of earlier shards may go now.
+    #[inline]
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+        let has_timed_out = self.until.is_some_and(|until| now >= until);
+        let ends_earlier_backlogs = self.earlier_until.take_if(|until| has_timed_out || now >= *until).is_some();
+        if self.older_check.is_some_and(|check| now >= check) {
+            self.older.expire(now);
+            self.older_check = Some(now + FOLLOWER_TIMEOUT);
         }
         if has_timed_out {
-            self.followers = Followers::default();
-            self.sole = self.is_sole();
+            *self = Self::default();
         }
-    }
-
-    /// Whether no other node has, had or is loading a copy, and no follower is reading the range.
-    pub(super) fn is_sole(&self) -> bool {
-        self.chain.holders.len() == 1 && self.chain.former.is_empty() && !self.followers.is_active()
+        ends_earlier_backlogs
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use keyval_types::RangeId;
+
     use super::*;
 
     #[test]

@@ -18,10 +18,14 @@ const MAX_FOLLOWERS: usize = 16;
 /// taken to be done.
 const ACTIVE_FOR: Duration = Duration::from_secs(10);
 
+/// A backup or a mirror of an older release.
 #[derive(Clone, Debug)]
-pub(crate) struct OlderFollower {
+pub struct OlderFollower {
+    /// The feature level whose records it can read.
     pub level: FeatureLevel,
+    /// The position that it was last sent.
     pub position: FollowPosition,
+    /// When it last asked.
     pub last_seen: Instant,
     /// The stamp at which client writes were last paused, and the completion of the writes from
     /// `position` up to there.
@@ -35,9 +39,9 @@ impl OlderFollower {
     }
 }
 
-/// Those of each range, the most recent one last.
+/// The older followers of each range, with the most recent one last.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OlderFollowers(BTreeMap<RangeId, Vec<OlderFollower>>);
+pub struct OlderFollowers(BTreeMap<RangeId, Vec<OlderFollower>>);
 
 impl OlderFollowers {
     /// Removes the follower that has this position. None if this head did not send it.
@@ -47,10 +51,12 @@ impl OlderFollowers {
         Some(followers.remove(index))
     }
 
+    /// Removes the followers of a range.
     pub fn take_all(&mut self, range: RangeId) -> Vec<OlderFollower> {
         self.0.remove(&range).unwrap_or_default()
     }
 
+    /// Remembers a follower. If the range has too many, the oldest is forgotten.
     pub fn add(&mut self, range: RangeId, follower: OlderFollower) {
         let followers = self.0.entry(range).or_default();
         followers.retain(|other| follower.last_seen < other.last_seen + FOLLOWER_TIMEOUT);

@@ -8,9 +8,6 @@ use std::time::Duration;
 
 use keyval_types::{Instant, Stamp};
 
-use crate::chain::context::Context;
-use crate::chain::replication::Replication;
-
 /// How long a write is kept. A replica that crashes lacks what it has not archived, which is less.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
@@ -21,7 +18,7 @@ const MARK_INTERVAL: Duration = Duration::from_secs(5);
 const MIRROR_ABSENCE: std::ops::Range<Duration> = Duration::from_secs(10)..Duration::from_secs(3_600);
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct BacklogAge {
+pub(crate) struct BacklogAge {
     /// The last write at each of some recent times, oldest first.
     marks: VecDeque<(Instant, Stamp)>,
     /// The last write that is older than `MAX_AGE`.
@@ -46,46 +43,30 @@ impl BacklogAge {
         self.follower_behind.is_some_and(|at| now.since(at) < MIRROR_ABSENCE.start)
             || self.mirror_seen.is_some_and(|at| MIRROR_ABSENCE.contains(&now.since(at)))
     }
-}
 
-impl Replication {
     /// Records that a backup or a mirror is still copying or catching up.
-    pub fn note_follower_behind(&mut self, ctx: &Context) {
-        self.age.follower_behind = Some(ctx.instant());
+    pub fn note_follower_behind(&mut self, now: Instant) {
+        self.follower_behind = Some(now);
     }
 
-    pub(super) fn note_mirror(&mut self, ctx: &Context) {
-        self.age.mirror_seen = Some(ctx.instant());
+    pub fn note_mirror(&mut self, now: Instant) {
+        self.mirror_seen = Some(now);
     }
 
-    /// Drops about `budget` bytes of old writes at most, and returns how many. If memory is tight,
-    /// all are old, unless a follower reads them.
-    pub fn drop_old_writes(&mut self, is_memory_tight: bool, budget: usize, ctx: &mut Context) -> usize {
-        let before = self.backlog.bytes();
-        if before == 0 {
-            return 0;
-        }
-        self.forget_follower(ctx);
-        let now = ctx.instant();
-        if is_memory_tight && !self.followers.is_active() {
-            self.age.expired = Some(self.applied);
-        } else if self.awaits_replica(ctx) || self.age.awaits_follower(now) {
-            self.age.marks.clear();
+    /// Lets the writes age, unless a replica or a follower is absent. Returns the last write that is too old.
+    pub fn expire(&mut self, now: Instant, applied: Stamp, awaits_replica: bool) -> Option<Stamp> {
+        if awaits_replica || self.awaits_follower(now) {
+            self.marks.clear();
         } else {
-            self.age.advance(now, self.applied);
+            self.advance(now, applied);
         }
-        let Some(expired) = self.age.expired.filter(|stamp| self.backlog.knows(*stamp)) else { return 0 };
-        let needed = self.backlog.bytes_after(expired.sequence).max(self.unstored_bytes(ctx));
-        let committed = if self.serves() { self.clean } else { self.applied.sequence };
-        self.trim_backlog_to(committed, (needed.max(before.saturating_sub(budget)), usize::MAX), ctx);
-        before - self.backlog.bytes()
+        self.expired
     }
 
-    /// Whether a replica is catching up, or may return to do so.
-    fn awaits_replica(&self, ctx: &Context) -> bool {
-        let mesh = &ctx.shared.mesh;
-        let has_other_drone = mesh.dictionary().is_some_and(|it| it.drones().count() > self.serving);
-        self.chain.holders.len() > self.serving || self.serving < mesh.factor() && has_other_drone
+    /// Makes all writes too old, and returns the last.
+    pub fn expire_all(&mut self, applied: Stamp) -> Option<Stamp> {
+        self.expired = Some(applied);
+        self.expired
     }
 }
 

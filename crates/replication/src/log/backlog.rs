@@ -19,7 +19,7 @@ const SEGMENT_BYTES: RangeInclusive<usize> = 512..=16 << 10;
 /// The newest writes of a shard after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
 /// a large value or a command to replay, which are kept *out of line*. Segments are filled and freed, but never moved.
 #[derive(Clone, Debug)]
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     /// The id of the shard.
     shard: ShardId,
     /// Whether any entry since the backlog began is not a whole write to the range `shard`.
@@ -59,7 +59,7 @@ struct Entry {
 
 /// A batch of writes for one message.
 #[derive(Debug)]
-pub(super) struct WriteBatch {
+pub(crate) struct WriteBatch {
     pub writes: Writes,
     /// The epoch and sequence number of the last write in the batch.
     pub last: Stamp,
@@ -116,11 +116,13 @@ impl Backlog {
     }
 
     /// The stamp of the write just before the oldest one kept.
+    #[inline]
     pub fn base(&self) -> Stamp {
         self.base
     }
 
     /// The epoch and sequence number of the newest write.
+    #[inline]
     pub fn last(&self) -> Stamp {
         self.last
     }
@@ -288,20 +290,24 @@ impl Backlog {
     }
 
     /// The size of the writes after `sequence`.
+    #[inline]
     pub fn bytes_after(&self, sequence: Sequence) -> usize {
         (self.total - self.cost(sequence)) as usize
     }
 
     /// Whether the writes after `sequence` take less than `bytes`.
+    #[inline]
     pub fn is_less_after(&self, sequence: Sequence, bytes: usize) -> bool {
         self.bytes() < bytes || self.bytes_after(sequence) < bytes
     }
 
     /// Whether the backlog is within both limits.
+    #[inline]
     pub fn is_within(&self, bytes: usize, count: usize) -> bool {
         self.bytes() <= bytes && self.count() <= count
     }
 
+    #[inline]
     fn count(&self) -> usize {
         (self.last.sequence.0 - self.base.sequence.0) as usize
     }
@@ -329,6 +335,7 @@ impl Backlog {
     }
 
     /// About how much memory the writes take.
+    #[inline]
     pub fn bytes(&self) -> usize {
         (self.total - self.trimmed) as usize
     }
@@ -361,7 +368,7 @@ fn size(write: &Write) -> usize {
 }
 
 /// The approximate size of a replicated command with these arguments, in bytes.
-pub(crate) fn command_bytes(arguments: &[impl AsRef<[u8]>]) -> usize {
+pub fn command_bytes(arguments: &[impl AsRef<[u8]>]) -> usize {
     const COMMAND_OVERHEAD: usize = 20;
     const ARGUMENT_OVERHEAD: usize = 3;
     COMMAND_OVERHEAD + arguments.iter().map(|argument| ARGUMENT_OVERHEAD + argument.as_ref().len()).sum::<usize>()

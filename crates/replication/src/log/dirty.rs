@@ -68,6 +68,7 @@ impl Dirty {
     }
 
     /// Marks all keys as dirty, until the write `sequence` is on all replicas.
+    #[inline]
     pub fn note_all(&mut self, sequence: Sequence) {
         self.all = self.all.max(sequence);
     }
@@ -101,6 +102,7 @@ impl Dirty {
     }
 
     /// Forgets the writes up to the new commit point.
+    #[inline]
     pub fn settle(&mut self, clean: Sequence) {
         let mut count = 0;
         while self.written.pop_front_if(|entry| entry.sequence <= clean).is_some() {
@@ -114,6 +116,7 @@ impl Dirty {
     }
 
     /// Whether a key was written after the commit point.
+    #[inline]
     pub fn has(&self, key: &[u8], clean: Sequence) -> bool {
         if self.all > clean || self.written.is_empty() {
             return self.all > clean;

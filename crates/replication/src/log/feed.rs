@@ -1,30 +1,22 @@
 //! Serves a continuous backup, which reads the writes of all ranges of a shard in one pass over the
 //! backlog, and takes cuts (guards L1 to L3 in docs/internals/protocol.md).
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use keyval_engine::keyspace::Ledger;
-use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::put_change;
 use keyval_messages::shard_log::{Cursor, LogWrites, LoggedWrites, ShardPosition};
 use keyval_messages::writes::{Ending, WriteRef};
-use keyval_types::{Instant, RangeId, Sequence, Stamp};
+use keyval_types::{RangeId, Sequence, Stamp};
 
-use super::Replication;
+use super::Log;
 use super::backlog::Backlog;
-use super::range_map::RangeMap;
-use crate::chain::context::Context;
-
-/// The longest that a head holds writes, if the second round of a cut does not arrive.
-const MAX_HOLD: Duration = Duration::from_millis(50);
+use crate::mesh::MeshView;
+use crate::range_map::RangeMap;
 
 /// A reply ends with the write that reaches this size.
 const MAX_REPLY_BYTES: usize = 2 << 20;
-
-/// How long the backlog of a shard outlasts its split or merge.
-const EARLIER_BACKLOG_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The part of a reply for one range.
 struct Feed {
@@ -69,12 +61,11 @@ impl Feed {
     }
 }
 
-impl Replication {
+impl Log {
     /// The writes after these cursors. The reply must wait until they are clean.
-    pub fn read_log(&mut self, cursors: &[Cursor], ctx: &Context) -> LogWrites {
-        self.keep_for_follower(ctx);
-        let mut reply = LogWrites { range_count: range_count(ctx), ..LogWrites::default() };
-        let mut feeds = std::collections::BTreeMap::new();
+    pub(crate) fn read(&self, cursors: &[Cursor], mesh: &MeshView) -> LogWrites {
+        let mut reply = LogWrites { range_count: range_count(mesh), ..LogWrites::default() };
+        let mut feeds = BTreeMap::new();
         let mut current = Vec::new();
         let mut bytes = 0;
         for cursor in cursors {
@@ -141,26 +132,13 @@ impl Replication {
         if is_complete { self.applied } else { passed }
     }
 
-    /// The end of the log, for a reply that must wait until that is clean. With `holds`, the head
-    /// makes no write until the next mark, for at most `MAX_HOLD`.
-    pub fn mark_log(&mut self, holds: bool, ctx: &Context) -> ShardPosition {
-        let holds = holds && !planted::is(Bug::CutUnheld);
-        self.followers.held_until = if holds { ctx.instant() + MAX_HOLD } else { Instant(0) };
+    /// The end of the log.
+    pub(crate) fn end(&self, mesh: &MeshView) -> ShardPosition {
         let stamps: Vec<(RangeId, Stamp)> = self.ranges.iter().map(|(range, log)| (range, log.last_write)).collect();
-        ShardPosition { applied: self.applied, stamps, range_count: range_count(ctx) }
-    }
-
-    /// Hands the backlog of a shard that ends to its ranges, because a follower may lack its last writes.
-    pub(super) fn keep_earlier_backlog(&mut self, ctx: &Context) {
-        if self.followers.is_active() && self.backlog.bytes() > 0 {
-            let empty = Backlog::new(self.id());
-            let backlog = Arc::new(std::mem::replace(&mut self.backlog, empty));
-            self.ranges.values_mut().iter_mut().for_each(|log| log.earlier = Some((backlog.clone(), log.kept_after)));
-            self.followers.earlier_until = Some(ctx.instant() + EARLIER_BACKLOG_LIFETIME);
-        }
+        ShardPosition { applied: self.applied, stamps, range_count: range_count(mesh) }
     }
 }
 
-fn range_count(ctx: &Context) -> usize {
-    ctx.shared.mesh.dictionary().map_or(0, |dictionary| dictionary.chains.len())
+fn range_count(mesh: &MeshView) -> usize {
+    mesh.dictionary().map_or(0, |dictionary| dictionary.chains.len())
 }

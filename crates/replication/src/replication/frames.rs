@@ -1,78 +1,63 @@
-//! Sends and receives the messages between the replicas of a chain, and fences them by epoch, incarnation and position.
+//! Takes the messages from other replicas, and fences them by epoch, incarnation and position.
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
-use keyval_types::{Incarnation, NodeId, RangeId};
+use keyval_types::{NodeId, RangeId};
 
-use crate::chain::context::Context;
-use crate::chain::replication::transfer::{Bypass, PartContents, Piece};
-use crate::chain::replication::{Dataset, Replication};
-use crate::store::Effect;
+use super::Replication;
+use super::joining::PartContents;
+use crate::context::{Context, Peer};
+use crate::dataset::{Dataset, StateMachine};
+use crate::downstream::Piece;
 
 impl Replication {
-    pub(super) fn send(&self, to: NodeId, message: ChainMessage, ctx: &mut Context) {
-        self.send_about(self.id.first_range(), to, message, ctx);
-    }
-
-    /// Sends a message that has, or asks about, the keys of one range. Any range of a shard names
-    /// that shard, since no two of a range's shards have an epoch in common (guard S4).
-    pub(super) fn send_about(&self, range: RangeId, to: NodeId, message: ChainMessage, ctx: &mut Context) {
-        let frame = ChainFrame { range, epoch: self.epoch, message };
-        ctx.effects.push(Effect::Send { to, frame });
-    }
-
     /// Handles a replication message from another node.
-    pub fn on_frame(
+    pub fn on_frame<C: Context>(
         &mut self,
-        dataset: &mut impl Dataset,
-        from: NodeId,
-        incarnation: Incarnation,
+        dataset: &mut impl StateMachine<C>,
+        sender: Peer,
         frame: ChainFrame,
-        ctx: &mut Context,
+        ctx: &mut C,
     ) {
-        // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (guard G3), and a lower one is
-        // stale (guard G4). The neighbours resynchronise with `Hello` once they share an epoch, which recovers whatever is lost
-        // here.
-        if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
+        if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch() {
             return self.on_message(dataset, frame.range, frame.message, ctx);
         }
-        if frame.epoch != self.epoch {
-            if let ChainMessage::Released = frame.message
-                && self.releases.receive_late(frame.epoch, from, incarnation)
-            {
-                self.leases.end_wait(ctx.instant());
-            }
-            return;
-        }
-        // This incarnation is not a member, so it has no neighbours (guard G1).
-        if self.role.is_none() {
-            return;
-        }
         if let ChainMessage::Released = frame.message {
-            self.releases.receive(&self.chain.holders[0], from, incarnation);
+            return self.authority.on_released(&self.membership, frame.epoch, sender, ctx.instant());
+        }
+        // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (guard G3), and a lower one is
+        // stale (guard G4). The neighbours resynchronise with `Hello` once they share an epoch, which recovers whatever is lost
+        // here. An incarnation that is not a member has no neighbours (guard G1).
+        if frame.epoch != self.epoch() || !self.membership.is_member() {
             return;
         }
         // A message is accepted only from the neighbour that sends its kind, in its listed
         // incarnation (guard G4).
-        let sender = match frame.message {
+        let neighbour = match frame.message {
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
-                self.successor.as_ref().map(|it| (it.node, it.incarnation))
+                self.downstream.successor()
             }
-            _ => self.predecessor.as_ref().map(|it| (it.node, it.incarnation)),
+            _ => self.upstream.predecessor(),
         };
-        if sender == Some((from, incarnation)) {
+        if neighbour == Some(sender) {
             self.on_message(dataset, frame.range, frame.message, ctx);
         } else {
-            self.on_distant_message((from, incarnation), frame.message, ctx);
+            self.on_distant_message(sender, frame.message, ctx);
         }
     }
 
-    fn on_message(&mut self, dataset: &mut impl Dataset, range: RangeId, message: ChainMessage, ctx: &mut Context) {
+    fn on_message<C: Context>(
+        &mut self,
+        dataset: &mut impl StateMachine<C>,
+        range: RangeId,
+        message: ChainMessage,
+        ctx: &mut C,
+    ) {
         match message {
-            ChainMessage::Forward { previous, writes } => match self.bypass {
-                Bypass::Receiving { declined } => self.on_source_forward(dataset, (previous, declined), ctx),
-                _ => self.on_forward(dataset, previous, writes, ctx),
-            },
+            ChainMessage::Forward { previous, .. } if self.upstream.is_bypassing() => {
+                self.on_source_forward(dataset, previous, ctx)
+            }
+            ChainMessage::Forward { previous, writes } => self.on_forward(dataset, previous, writes, ctx),
             ChainMessage::Chunk { streaming, part, entries, complete } => {
                 self.on_part(dataset, range, (streaming, part), PartContents::Strings(entries, complete), ctx);
             }
@@ -91,11 +76,66 @@ impl Replication {
                 self.on_part(dataset, range, (streaming, part), PartContents::Writes(previous, writes), ctx);
             }
             ChainMessage::Mark { asker, id, from, to } => self.on_mark(dataset, range, (asker, id), (from, to), ctx),
-            ChainMessage::Hello { applied, refused } => self.on_hello(dataset, applied, refused, ctx),
-            ChainMessage::Ack { sequence, unkept } => self.on_ack(sequence, unkept, ctx),
-            ChainMessage::Received { streaming, part } => self.on_received(streaming, part, ctx),
+            ChainMessage::Hello { applied, refused } => {
+                let (downstream, mut source) = self.as_source();
+                downstream.on_hello(&mut source, dataset, (applied, refused), ctx);
+            }
+            ChainMessage::Ack { sequence, unkept } => {
+                let (downstream, mut source) = self.as_source();
+                downstream.on_ack(&mut source, sequence, unkept, ctx);
+            }
+            ChainMessage::Received { streaming, part } => self.downstream.on_received(streaming, part, ctx),
             // The head sends this to all replicas, and `on_frame` handles it.
             ChainMessage::Released => {}
         }
+    }
+
+    /// Handles a message of this epoch that is not from the neighbour who sends its kind. It may belong to a bypass.
+    #[cold]
+    fn on_distant_message(&mut self, sender: Peer, message: ChainMessage, ctx: &mut impl Context) {
+        let joiner = self.membership.distant_joiner().filter(|it| (it.node, it.incarnation) == sender).copied();
+        match (message, joiner) {
+            (ChainMessage::Hello { applied, refused }, Some(joiner)) => {
+                let (downstream, source) = self.as_source();
+                downstream.on_distant_hello(&source, &joiner, (applied, refused), ctx);
+            }
+            (ChainMessage::Received { streaming, part }, Some(joiner))
+                if self.downstream.is_distant_joiner(joiner.node) =>
+            {
+                self.downstream.on_received(streaming, part, ctx);
+            }
+            (
+                ChainMessage::Chunk { streaming, .. }
+                | ChainMessage::Records { streaming, .. }
+                | ChainMessage::Piece { streaming, .. }
+                | ChainMessage::ElementPiece { streaming, .. }
+                | ChainMessage::Streamed { streaming, .. },
+                None,
+            ) => self.upstream.decline(&self.membership, sender.0, streaming, ctx),
+            _ => {}
+        }
+    }
+
+    /// Resynchronises with a neighbour after a new link, since earlier messages may have been lost.
+    pub fn link_up(&mut self, dataset: &mut impl Dataset, node: NodeId, ctx: &mut impl Context) {
+        self.link_down(dataset, node, ctx);
+        if self.upstream.receives_from(node) {
+            self.send_hello(ctx);
+        }
+        let (downstream, mut source) = self.as_source();
+        downstream.on_link_up(&mut source, node, ctx);
+    }
+
+    /// Handles a broken link to a node.
+    pub fn link_down(&mut self, dataset: &mut impl Dataset, node: NodeId, ctx: &mut impl Context) {
+        self.downstream.on_link_down(node, ctx);
+        if self.upstream.receives_from(node) {
+            self.abandon_partial_copy(dataset, ctx);
+        }
+    }
+
+    /// Whether `node` is this replica's predecessor or successor, or gets a copy from it.
+    pub fn is_neighbour(&self, node: NodeId) -> bool {
+        self.upstream.receives_from(node) || self.downstream.sends_to(node)
     }
 }

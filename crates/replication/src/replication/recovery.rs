@@ -1,16 +1,17 @@
-//! Copies that are loaded from an archive: how they are installed, offered to the commander, and dropped once no longer needed.
-
-use std::sync::Arc;
+//! The copies from which a shard restarts after losing all replicas: those from an archive, and a
+//! joiner's old copy. This is how they are installed, offered to the commander, and dropped.
 
 use keyval_control::dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
-use keyval_messages::ownership::{Chain, MemberState, Replica};
+use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, RangeId, Stamp};
 
-use crate::chain::context::Context;
-use crate::chain::replication::dataset::discard;
-use crate::chain::replication::{Dataset, Replication};
+use super::Replication;
+use crate::archive::Archiving;
+use crate::context::{Context, Environment};
+use crate::copy::Keys;
+use crate::dataset::Dataset;
 
 impl Replication {
     /// One range that was loaded from the archive. It serves nothing until its chain lists it.
@@ -19,10 +20,11 @@ impl Replication {
         // Start one epoch earlier, so that `adopt` processes the archived epoch again and finds that this restarted node is no member.
         let epoch = Epoch(archived.epoch.0.saturating_sub(1));
         let generation = archived.generation;
-        replica.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&replica.chain) }));
-        replica.ranges[range].begin_at(archived.applied);
+        let chain = Chain { epoch, generation, ..Chain::clone(replica.chain()) };
+        replica.membership.start_from(chain);
+        replica.log.begin_range_at(range, archived.applied);
         replica.resume_from_ranges();
-        replica.is_from_archive = true;
+        replica.copy.on_loaded();
         replica.archive.assume_durable(archived.applied.sequence);
         replica
     }
@@ -33,87 +35,112 @@ impl Replication {
         &mut self,
         dataset: &mut impl Dataset,
         mut copies: Vec<(RangeId, ArchivedCopy, Keyspace)>,
-        ctx: &mut Context,
+        ctx: &mut impl Context,
     ) {
         if self.serves() {
             return;
         }
         self.restore_old_copy(dataset, ctx);
-        copies.retain(|(range, archived, _)| !self.has_copy_of(*range) || archived.applied > self.stamp_of(*range));
+        copies.retain(|(range, archived, _)| !self.has_copy_of(*range) || archived.applied > self.log.stamp_of(*range));
         if copies.is_empty() {
             return;
         }
-        if !self.whole {
+        if !self.copy.is_whole() {
             self.drop_copy(dataset, ctx);
-            self.ranges.values_mut().iter_mut().for_each(|log| log.is_missing = true);
+            self.ranges().to_vec().into_iter().for_each(|range| self.log.lose_range(range));
         }
         // Messages of a full copy from the failed predecessor may still be in flight. They belong to the dropped copy, and must be
         // ignored.
-        self.predecessor = None;
+        self.upstream.disconnect();
         self.archive.forget_awaited();
-        self.clear_replies(&mut ctx.shared.replies);
+        self.replies.clear(&mut ctx.resources_mut().replies);
         for (range, archived, keyspace) in copies {
-            discard(dataset.keyspace_mut(range), ctx);
+            ctx.discard(std::mem::take(dataset.keyspace_mut(range)));
             *dataset.keyspace_mut(range) = keyspace;
-            ctx.shared.indexes.reset(range);
-            self.ranges[range].begin_at(archived.applied);
+            ctx.reindex(range);
+            self.log.begin_range_at(range, archived.applied);
             self.rearchive(dataset, range, ctx);
         }
         self.resume_from_ranges();
-        self.mark_all_dirty();
+        self.log.mark_all_dirty();
         self.schedule_flush(ctx);
-        self.is_from_archive = true;
-        self.retain_in(self.epoch);
+        self.copy.on_loaded();
+        self.retain_in(self.epoch());
     }
 
     /// The last write of this copy or the old one, if it is valid. Also keeps the copy, since the commander may restart the range from it.
     pub fn offer_copy(&mut self) -> Option<Stamp> {
-        let is_complete = self.whole || self.old_copy.is_some();
-        let counts = is_complete && !self.chain.predates_reset(self.last_complete_write());
-        if counts {
-            self.retain_in(self.epoch);
-        }
-        counts.then(|| self.rank())
+        self.copy.offer(&self.membership, &self.log)
     }
 
     /// Keeps this copy, even outside the chain, for as long as the range stays in `epoch`.
     pub fn retain_in(&mut self, epoch: Epoch) {
-        self.retained_in = Some(epoch);
+        self.copy.retain_in(epoch);
     }
 
-    /// Whether the copy is complete and has a write from after the range last restarted empty. Epoch and sequence number identify
-    /// one write across all restarts, so such a copy can be compared with any other.
-    pub(in crate::chain::replication) fn has_valid_writes(&self) -> bool {
-        self.whole
-            && self.inexact.is_none()
-            && !self.chain.predates_reset(self.applied)
-            && self.applied != Stamp::default()
+    /// Whether the copy has all keys of a range as of the range's stamp.
+    pub fn has_copy_of(&self, range: RangeId) -> bool {
+        self.copy.has_range(&self.log, range)
+    }
+
+    /// Whether this node has all keys of a range as of some write, in memory or in its archive.
+    pub fn keeps(&self, range: RangeId) -> bool {
+        self.copy.keeps(&self.log, range)
     }
 
     /// Whether this copy was loaded from the archive and is no longer needed.
-    pub fn is_obsolete(&self, ctx: &Context) -> bool {
-        self.is_from_archive && !self.is_fragment() && !self.may_be_needed(ctx)
-    }
-
-    /// Whether a copy loaded from the archive may still be needed: the chain lists this node or is under-replicated, or this node has just
-    /// restarted and will soon get its ranges back.
-    pub(in crate::chain::replication) fn may_be_needed(&self, ctx: &Context) -> bool {
-        let listed = self.chain.holders.iter().any(|holder| holder.node == ctx.shared.me);
-        // A suspected replica does not count, because it may turn out to be dead.
-        let serves = |holder: &&Replica| {
-            let member = ctx.shared.mesh.dictionary().and_then(|known| known.member(holder.node));
-            member.is_some_and(|it| {
-                it.node.incarnation == holder.incarnation && !it.is_dead() && it.standing != MemberState::Suspect
-            })
-        };
-        let lacking = self.chain.serving().filter(serves).count() < ctx.shared.mesh.factor();
-        let is_retained = self.retained_in == Some(self.epoch);
-        self.is_from_archive && self.whole && (listed || lacking || is_retained || ctx.shared.retain_until.is_some())
+    pub fn is_obsolete(&self, env: &Environment) -> bool {
+        self.copy.is_from_archive() && !self.membership.is_fragment() && !self.copy.may_be_needed(&self.membership, env)
     }
 
     /// Whether the copy was loaded from an archive and is in no chain. It will soon be dropped or used.
     #[inline]
     pub fn is_spare_copy(&self) -> bool {
-        self.is_from_archive && self.role.is_none()
+        self.copy.is_from_archive() && !self.membership.is_member()
+    }
+
+    /// Adds the ranges that a recovery must first load from the archive to `requests`. Returns
+    /// whether any range is still to arrive.
+    pub fn load_old_ranges(&mut self, requests: &mut Vec<RangeId>) -> bool {
+        self.copy.load_old_ranges(self.epoch(), requests)
+    }
+
+    /// Takes a range of [`Replication::load_old_ranges`]. None if the archive has no intact copy.
+    pub fn on_old_range(
+        &mut self,
+        dataset: &impl Dataset,
+        range: RangeId,
+        copy: Option<(ArchivedCopy, Keyspace)>,
+        ctx: &mut impl Context,
+    ) {
+        if self.copy.on_old_range(&self.membership, range, copy) {
+            self.rearchive(dataset, range, ctx);
+        }
+    }
+
+    /// Ends a full copy for good, and makes the old copy the replica's own again. It is inexact if
+    /// any range was replaced or given up.
+    pub fn restore_old_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut impl Context) {
+        let Some(mut old) = self.copy.take_old() else { return };
+        // Messages of the full copy may still be in flight, and must be ignored.
+        self.upstream.disconnect();
+        for range in self.ranges().to_vec() {
+            let kept = old.take_range(range);
+            self.log.begin_range_at(range, kept.as_ref().map_or(Stamp::default(), |kept| kept.stamp));
+            if kept.as_ref().is_some_and(|kept| matches!(kept.keys, Keys::InPlace)) {
+                continue;
+            }
+            ctx.discard(std::mem::take(dataset.keyspace_mut(range)));
+            ctx.reindex(range);
+            let Some((Keys::Aside(keyspace), is_archived)) = kept.map(|kept| (kept.keys, kept.is_archived)) else {
+                self.log.lose_range(range);
+                continue;
+            };
+            *dataset.keyspace_mut(range) = *keyspace;
+            if !is_archived && ctx.env().limits.archiving != Archiving::Off {
+                self.rearchive(dataset, range, ctx);
+            }
+        }
+        self.resume_from_ranges();
     }
 }

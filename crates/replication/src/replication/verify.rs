@@ -7,11 +7,12 @@
 //!
 //! This is the marker of Chandy and Lamport (1985), on a single channel.
 
-use crate::chain::context::Context;
-use crate::chain::replication::{Dataset, Replication};
-use crate::store::Effect;
 use keyval_messages::chain::{ChainMessage, IntervalDigest, ReplicaDigest};
 use keyval_types::{Epoch, NodeId, RangeId};
+
+use super::Replication;
+use crate::context::{Context, Effect};
+use crate::dataset::Dataset;
 
 impl Replication {
     /// Starts comparing the interval that begins at `from`. A replica that is not the head in `epoch` stays silent, because the requester
@@ -23,10 +24,10 @@ impl Replication {
         (asker, id): (NodeId, u64),
         epoch: Epoch,
         from: u64,
-        ctx: &mut Context,
+        ctx: &mut impl Context,
     ) {
-        if self.is_head() && self.epoch == epoch && !dataset.is_lent(range) {
-            let (keys, bytes) = ctx.shared.limits.counted_a_step;
+        if self.is_head() && self.epoch() == epoch && !dataset.is_lent(range) {
+            let (keys, bytes) = ctx.env().limits.counted_a_step;
             let (contents, to) = dataset.keyspace(range).bounded_contents(from, keys, bytes);
             self.report_digest(dataset, range, (asker, id), (from, to), contents, ctx);
         }
@@ -39,7 +40,7 @@ impl Replication {
         range: RangeId,
         (asker, id): (NodeId, u64),
         interval: (u64, Option<u64>),
-        ctx: &mut Context,
+        ctx: &mut impl Context,
     ) {
         // A replica that is still joining is not compared, even if its copy is complete.
         if self.serves() {
@@ -55,15 +56,16 @@ impl Replication {
         (asker, id): (NodeId, u64),
         (from, to): (u64, Option<u64>),
         contents: IntervalDigest,
-        ctx: &mut Context,
+        ctx: &mut impl Context,
     ) {
-        let Self { epoch, applied, .. } = *self;
-        ctx.effects.push(Effect::Counted { asker, id, counted: ReplicaDigest { range, epoch, applied, to, contents } });
-        self.forward(dataset, ctx);
+        let epoch = self.epoch();
+        let applied = self.applied();
+        ctx.emit(Effect::Counted { asker, id, counted: ReplicaDigest { range, epoch, applied, to, contents } });
+        let (downstream, mut source) = self.as_source();
+        downstream.forward(&mut source, dataset, ctx);
         // A successor that has not been sent every write would digest different data. No `Mark` is sent then, and the requester retries.
-        let successor = self.successor.as_ref().filter(|successor| successor.serves && successor.is_synced);
-        if let Some(successor) = successor.filter(|successor| successor.sent == applied) {
-            self.send_about(range, successor.node, ChainMessage::Mark { asker, id, from, to }, ctx);
+        if let Some(successor) = self.downstream.successor_at(applied) {
+            self.membership.send_about(range, successor, ChainMessage::Mark { asker, id, from, to }, ctx);
         }
     }
 }

@@ -4,50 +4,52 @@
 use keyval_messages::client::Reply;
 use keyval_messages::response::Response;
 
-use super::{SharedReplies, restore};
-use crate::chain::replication::Replication;
+use keyval_types::Generation;
+
+use super::{ReplyLog, SharedReplies, restore};
 use crate::exactly_once::overtaken;
 use crate::exactly_once::{Attempt, WriteId};
+use crate::membership::Membership;
 
 /// What a head does with a numbered command.
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub enum Verdict {
+    /// The command has not run before.
     Run,
     /// The command has run, may have run, or has been given up. This is its reply.
     Answer(Response),
 }
 
-impl Replication {
-    /// Whether this head must refuse a command, because it was routed before this node became the head. Another head may have run it
-    /// since then, and its entry may be gone (guard G30 in docs/internals/protocol.md).
+impl ReplyLog {
     #[inline]
-    pub fn predates_tenure(&self, id: Option<&WriteId>) -> bool {
-        id.is_some_and(|id| id.version < self.head_since)
-    }
-
-    #[inline]
-    pub fn verdict(&mut self, id: &WriteId, writes: bool, shared: &mut SharedReplies) -> Verdict {
+    pub fn verdict(
+        &mut self,
+        id: &WriteId,
+        writes: bool,
+        membership: &Membership,
+        shared: &mut SharedReplies,
+    ) -> Verdict {
         match shared.senders.note_id(id).filter(|sender| id.number >= sender.low_water) {
             None => Verdict::Answer(given_up().into()),
             // Only a resend can have run ahead of the first attempt.
             Some(sender) if id.number >= sender.resent_below => Verdict::Run,
-            Some(sender) => self.look_up(id, id.number < sender.in_doubt_below, writes),
+            Some(sender) => self.look_up(id, id.number < sender.in_doubt_below, writes, membership.chain().generation),
         }
     }
 
     /// `may_be_overtaken` is whether this store may have seen the command in doubt.
     #[cold]
-    fn look_up(&mut self, id: &WriteId, may_be_overtaken: bool, writes: bool) -> Verdict {
+    fn look_up(&mut self, id: &WriteId, may_be_overtaken: bool, writes: bool, current: Generation) -> Verdict {
         let lost = || Response::Reply(if writes { reply_lost() } else { overtaken() });
-        if let Some(stored) = self.replies.find(&id.sender, id.number) {
+        if let Some(stored) = self.find(&id.sender, id.number) {
             return Verdict::Answer(restore(stored).unwrap_or_else(lost));
         }
-        let may_be_evicted = self.replies.is_at_or_below_floor(&id.sender, id.number);
+        let may_be_evicted = self.is_at_or_below_floor(&id.sender, id.number);
         let may_have_run = match id.attempt {
             Attempt::First => may_be_evicted,
             // A later write may have survived that the read would now see.
             Attempt::Repeat => may_be_evicted && (may_be_overtaken || !writes),
-            Attempt::InDoubt(generation) => may_be_evicted || generation != self.chain.generation,
+            Attempt::InDoubt(generation) => may_be_evicted || generation != current,
         };
         if may_have_run { Verdict::Answer(lost()) } else { Verdict::Run }
     }

@@ -2,6 +2,12 @@
 //!
 //! The buffer is trimmed only when it is full, and is at most half full afterwards. So each entry is read a constant number of times on
 //! average, even while a low-water mark stands still.
+//!
+//! # Invariants
+//!
+//! - The entries are in the order of their sequence numbers.
+//! - The entry of a write in flight stays, because a successor may still need it. An entry beyond
+//!   the last write has no write yet, and may never get one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +18,7 @@ use keyval_types::{Sequence, Stamp};
 use super::sender_of;
 use super::senders::Senders;
 use crate::exactly_once::Sender;
+use crate::log::InFlight;
 
 const MIN_CAPACITY: usize = 512;
 
@@ -19,7 +26,7 @@ const MIN_CAPACITY: usize = 512;
 const MAX_IDLE_CAPACITY: usize = 16 << 10;
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::chain::replication) struct ReplyLog {
+pub(crate) struct ReplyLog {
     /// The entries, in the order of their sequences.
     text: Vec<u8>,
     /// No entry has a higher sequence.
@@ -28,7 +35,8 @@ pub(in crate::chain::replication) struct ReplyLog {
     cursor: (Sequence, usize),
     /// The highest evicted number of each sender, until its low-water mark passes that.
     floors: BTreeMap<Sender, u64>,
-    /// Present from a lookup until entries next move. Only resends cause lookups.
+    /// Finds an entry by sender and write number. Only resent writes need it, so it is built on the
+    /// first lookup, and dropped when the entries' offsets change.
     index: Option<Box<Index>>,
 }
 
@@ -38,20 +46,6 @@ struct Index {
     offsets: BTreeMap<Sender, BTreeMap<u64, usize>>,
     /// The entries from this offset on are not indexed yet.
     end: usize,
-}
-
-/// The writes after `clean` up to `applied`. Their entries stay, because a successor may still need them. An entry beyond `applied` has no
-/// write yet, and may never get one.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct InFlight {
-    pub clean: Sequence,
-    pub applied: Sequence,
-}
-
-impl InFlight {
-    fn contains(self, sequence: Sequence) -> bool {
-        self.clean < sequence && sequence <= self.applied
-    }
 }
 
 impl ReplyLog {
@@ -119,12 +113,12 @@ impl ReplyLog {
 
     /// Whether [`ReplyLog::copy`] would certainly append nothing.
     #[inline]
-    pub(super) fn has_nothing_after(&self, previous: Sequence) -> bool {
+    pub fn has_nothing_after(&self, previous: Sequence) -> bool {
         self.last <= previous && self.floors.is_empty()
     }
 
     /// Appends the floors, and the entries of the writes after `previous` up to `last`.
-    pub(super) fn copy(&mut self, previous: Sequence, last: Sequence, buffer: &mut BytesMut) {
+    pub fn copy(&mut self, previous: Sequence, last: Sequence, buffer: &mut BytesMut) {
         for (&Sender { node, incarnation, source }, &number) in &self.floors {
             let (sequence, reply) = (Sequence(0), StoredReply::Floor);
             ReplyEntry { sequence, node, incarnation, source, number, low_water: 0, reply, is_for_tail: false }

@@ -7,15 +7,14 @@
 //! - An entry stays until its sender's low-water mark has passed it or the sender is dead. Such a command never runs again.
 //! - An entry that the bound evicts leaves a *floor*. A command at or below the floor that may have run does not run.
 //!
-//! `log` holds the entries of one shard, `senders` the marks, and `budget` the bound. `admission` decides whether a command runs, and
-//! `forwarding` sends and receives entries. With `tail`, the client's node takes a reply from its own replica.
+//! `log` holds the entries of one shard, `senders` the marks, and `budget` the bound. `admission` decides whether a command runs.
+//! With `tail`, the client's node takes a reply from its own replica.
 
 mod admission;
 mod budget;
-mod forwarding;
 mod log;
 mod senders;
-pub(crate) mod tail;
+mod tail;
 
 use std::collections::VecDeque;
 
@@ -23,19 +22,19 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::replies::{ReplyEntry, StoredReply};
 use keyval_messages::response::Response;
+use keyval_messages::writes::Writes;
 use keyval_types::Sequence;
 use keyval_wire::{codec, legacy};
 
-pub(crate) use admission::Verdict;
+pub use admission::Verdict;
 use budget::Budget;
 pub use budget::MAX_REPLY_LOG_BYTES;
-use log::InFlight;
-pub(super) use log::ReplyLog;
+pub(crate) use log::ReplyLog;
 use senders::Senders;
-use tail::TailReply;
+pub use tail::{TailReply, is_tail_of_pair};
 
-use crate::chain::replication::Replication;
 use crate::exactly_once::{Sender, WriteId};
+use crate::log::InFlight;
 use keyval_control::dictionary::Dictionary;
 
 /// A larger reply is not kept.
@@ -49,7 +48,7 @@ const SCRATCH_BYTES: usize = 64 << 10;
 
 /// What the reply logs of a store share.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedReplies {
+pub struct SharedReplies {
     senders: Senders,
     budget: Budget,
     /// Holds a reply's CBOR while its entry is written.
@@ -71,6 +70,7 @@ impl SharedReplies {
         self.budget.bytes()
     }
 
+    /// Whether the logs have grown enough for [`Replication::sweep_replies`](crate::Replication::sweep_replies).
     #[inline]
     pub fn is_sweep_due(&self) -> bool {
         self.budget.is_sweep_due()
@@ -78,57 +78,56 @@ impl SharedReplies {
 
     /// Trims the logs of all ranges, including those that get no more writes, and evicts entries if the bound requires that.
     #[cold]
-    pub fn sweep(&mut self, replicas: &mut [&mut Replication]) {
+    pub(crate) fn sweep(&mut self, logs: &mut [(&mut ReplyLog, InFlight)]) {
         let was_full = self.budget.is_full();
-        for replica in replicas.iter_mut() {
-            let in_flight = replica.writes_in_flight();
-            self.change(&mut replica.replies, |log, senders| log.trim(in_flight, senders));
+        for (log, in_flight) in logs.iter_mut() {
+            self.change(log, |log, senders| log.trim(*in_flight, senders));
         }
-        let sizes = replicas.iter().map(|replica| replica.replies.bytes());
+        let sizes = logs.iter().map(|(log, _)| log.bytes());
         if let Some(limit) = self.budget.eviction_limit(was_full, sizes) {
-            for replica in replicas.iter_mut() {
-                let in_flight = replica.writes_in_flight();
-                self.change(&mut replica.replies, |log, _| log.evict(in_flight, limit));
+            for (log, in_flight) in logs.iter_mut() {
+                self.change(log, |log, _| log.evict(*in_flight, limit));
             }
         }
         self.budget.finish_sweep();
     }
 
     /// Counts a log that has come from another store.
-    pub(super) fn charge(&mut self, log: &ReplyLog) {
+    pub(crate) fn charge(&mut self, log: &ReplyLog) {
         self.budget.resize(0, log.bytes());
     }
 
     /// Stops counting a log that moves to another store.
-    pub(super) fn release(&mut self, log: &ReplyLog) {
+    pub(crate) fn release(&mut self, log: &ReplyLog) {
         self.budget.resize(log.bytes(), 0);
     }
 
     /// Changes a log, and accounts for its new size.
     #[inline]
-    fn change(&mut self, log: &mut ReplyLog, change: impl FnOnce(&mut ReplyLog, &mut Senders)) {
+    fn change<T>(&mut self, log: &mut ReplyLog, change: impl FnOnce(&mut ReplyLog, &mut Senders) -> T) -> T {
         let before = log.bytes();
-        change(log, &mut self.senders);
+        let result = change(log, &mut self.senders);
         self.budget.resize(before, log.bytes());
+        result
     }
 }
 
-impl Replication {
+impl ReplyLog {
     /// Records the reply of a command that has run and is not committed yet. Its write will take
     /// `log_entries` sequence numbers, of which the reply gets the last. `is_pop` is asked only about a large reply.
     #[inline]
-    pub fn record_reply(
+    pub fn record(
         &mut self,
         id: &WriteId,
         response: &Response,
-        log_entries: usize,
+        (in_flight, log_entries): (InFlight, usize),
         is_pop: impl Fn() -> bool,
         shared: &mut SharedReplies,
     ) {
         let SharedReplies { senders, budget, scratch, last_entry_bytes, .. } = shared;
         let Sender { node, incarnation, source } = id.sender;
         let WriteId { number, low_water, .. } = *id;
-        let sequence = Sequence(self.applied.sequence.0 + log_entries.max(1) as u64);
+        let sequence = Sequence(in_flight.applied.0 + log_entries.max(1) as u64);
         // An entry has the format of level 9, in which a rejection is an error.
         let error;
         let reply = match response {
@@ -140,9 +139,9 @@ impl Replication {
         };
         let reply = stored_form(reply, is_pop, budget, scratch);
         let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply, is_for_tail: false };
-        let (before, in_flight) = (self.replies.bytes(), self.writes_in_flight());
-        let length = self.replies.push(&entry, in_flight, senders);
-        budget.resize(before, self.replies.bytes());
+        let before = self.bytes();
+        let length = self.push(&entry, in_flight, senders);
+        budget.resize(before, self.bytes());
         *last_entry_bytes = length;
         if !scratch.is_empty() {
             scratch.clear();
@@ -150,28 +149,34 @@ impl Replication {
         }
     }
 
+    /// Takes over the entries of an accepted `Forward`, once its writes have been applied as far as
+    /// possible. Returns whether any entry is for the tail.
+    #[inline]
+    pub fn on_forward(
+        &mut self,
+        previous: Sequence,
+        writes: &Writes,
+        in_flight: InFlight,
+        shared: &mut SharedReplies,
+    ) -> bool {
+        shared.change(self, |log, senders| log.receive(writes.replies(), previous, in_flight, senders))
+    }
+
     /// Empties the log, because the writes that it describes are gone, or belong to an earlier generation.
-    pub(super) fn clear_replies(&mut self, shared: &mut SharedReplies) {
-        self.put_replies(ReplyLog::default(), shared);
+    pub fn clear(&mut self, shared: &mut SharedReplies) {
+        self.replace(Self::default(), shared);
+    }
+
+    pub fn replace(&mut self, entries: Self, shared: &mut SharedReplies) {
+        shared.change(self, |log, _| *log = entries);
     }
 
     /// Takes the entries that may still be needed out of a log that ends.
-    pub(super) fn take_replies(&mut self, shared: &mut SharedReplies) -> ReplyLog {
-        let mut log = std::mem::take(&mut self.replies);
+    pub fn take(&mut self, in_flight: InFlight, shared: &mut SharedReplies) -> Self {
+        let mut log = std::mem::take(self);
         shared.release(&log);
-        log.trim(self.writes_in_flight(), &shared.senders);
+        log.trim(in_flight, &shared.senders);
         log
-    }
-
-    pub(super) fn put_replies(&mut self, replies: ReplyLog, shared: &mut SharedReplies) {
-        shared.change(&mut self.replies, |log, _| *log = replies);
-    }
-
-    /// A replica that does not serve knows no commit point, and forwards nothing to a replica that serves.
-    #[inline]
-    fn writes_in_flight(&self) -> InFlight {
-        let applied = self.applied.sequence;
-        InFlight { clean: if self.serves() { self.clean } else { applied }, applied }
     }
 }
 

@@ -45,7 +45,10 @@ use keyval_types::{Address, Database, Instant, RangeId};
 
 use super::links::{Answer, Links, Recipient};
 use super::parts::Parts;
-use crate::chain::DECISION_LIFETIME;
+
+/// A decision or a fence is kept for at least this long unless its coordinator deletes it, because
+/// the coordinator may still ask for the outcome, or its prepare may still arrive.
+pub const DECISION_LIFETIME: Duration = Duration::from_secs(45);
 
 /// For how long after the primary range was asked its missing decision proves an abort, and all intents prove a commit (guard T14).
 /// A head keeps decisions and fences for longer, even with clock drift.

@@ -35,7 +35,7 @@ use keyval_engine::commands::tally::Lookups;
 const OWN_TICKET: u64 = 1 << 63;
 
 /// The bit that is set in the session ids of the coordinator's own requests. The worker's number follows in the next bits.
-pub(crate) const OWN_SESSION: u64 = 1 << 61;
+pub const OWN_SESSION: u64 = 1 << 61;
 const WORKER_SHIFT: u32 = 48;
 
 /// Why the coordinator submitted a batch of requests to the router, which decides what handles the replies.

@@ -32,7 +32,8 @@ mod waits;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use links::OWN_SESSION;
+pub use commit::DECISION_LIFETIME;
+pub use links::OWN_SESSION;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -229,7 +230,8 @@ impl Coordinator {
         std::mem::take(&mut self.links.lookups)
     }
 
-    pub(crate) fn set_own_limits(&mut self, limits: OwnLimits) {
+    /// Applies the limits to this coordinator and its router. Commands that wait already keep their deadlines.
+    pub fn set_own_limits(&mut self, limits: OwnLimits) {
         self.router.set_park(limits.park);
         self.links.config.router.park = limits.park;
         self.links.config.script_limits = limits.scripts;

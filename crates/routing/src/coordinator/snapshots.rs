@@ -19,7 +19,7 @@ use keyval_engine::commands::{Args, Call, Route, arg_list};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::request::{BatchKind, RangeRequest};
-use keyval_types::{FeatureLevel, Instant};
+use keyval_types::Instant;
 use smallvec::{SmallVec, smallvec};
 
 use super::Coordinator;

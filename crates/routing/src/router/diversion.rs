@@ -204,7 +204,8 @@ impl Router {
 
     fn answer_overtaken(&mut self, command: CommandId, effects: &mut Vec<Effect>) {
         let is_script = may_escape(&self.request(command).words);
-        let error = if is_script { refusals::script_overtaken() } else { crate::exactly_once::overtaken() };
+        let error =
+            if is_script { refusals::script_overtaken() } else { keyval_replication::exactly_once::overtaken() };
         self.answer(command, error, effects);
     }
 

@@ -55,7 +55,6 @@ use self::redirects::RecentRedirects;
 use self::refusals::ParkReason;
 use self::state::{CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Sent, SubmittedCommands};
 use crate::Machine;
-use crate::exactly_once::{Numbers, Sender};
 use crate::large_transfers::LargeTransfers;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::heartbeat::Adoption;
@@ -64,6 +63,7 @@ use keyval_messages::cross_range::{Overdue, Report};
 use keyval_messages::ownership::Chain;
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::response::{Rejection, Response};
+use keyval_replication::exactly_once::{Numbers, Sender};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 mod deadlines;

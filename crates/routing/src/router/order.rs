@@ -7,7 +7,7 @@ use keyval_messages::response::{Rejection, Response};
 use super::refusals::ParkReason;
 use super::state::CommandId;
 use super::{Effect, Router};
-use crate::exactly_once::overtaken;
+use keyval_replication::exactly_once::overtaken;
 
 impl Router {
     /// Gives up on a command that is neither parked nor in flight. It gets `error`, unless it may already have been applied.

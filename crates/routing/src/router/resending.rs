@@ -21,8 +21,8 @@ use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Entry};
 use super::{Effect, Router};
 use crate::coordinator::OWN_SESSION;
-use crate::exactly_once::{self, Attempt, WriteId};
 use keyval_control::dictionary::Dictionary;
+use keyval_replication::exactly_once::{self, Attempt, WriteId};
 
 /// Whether no reply should be expected from `head` any more: it is dead, or it is suspected and all of `ranges` have other heads.
 /// Without the second case, a client would wait for a frozen node long after the failover.

@@ -8,7 +8,6 @@ mod raw;
 mod resending;
 
 use super::*;
-use crate::exactly_once::{Attempt, WriteId};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
@@ -21,6 +20,7 @@ use keyval_messages::ownership::{
 use keyval_messages::request::BatchKind;
 use keyval_messages::request::NotApplied;
 use keyval_messages::request::RangeOperation;
+use keyval_replication::exactly_once::{Attempt, WriteId};
 use keyval_types::{Epoch, Generation, MeshId, RangeId, Term, Version};
 
 const ME: NodeId = NodeId(1);

@@ -11,7 +11,7 @@ use keyval_machines::inspection::{has_memory_limit, is_divergent, keeps_shard};
 use keyval_machines::store::Store;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::node::NodeMessage;
-use keyval_types::{Epoch, FeatureLevel, NodeId, RangeId, Stamp};
+use keyval_types::{Epoch, NodeId, RangeId, Stamp};
 
 use super::World;
 use crate::network::Host;

@@ -24,7 +24,7 @@ use keyval_machines::search::protocol::QueryText;
 use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
 use keyval_search::{Command, Definition, Error, Protocol, QueryKind, describe_settings};
-use keyval_types::{Database, FeatureLevel};
+use keyval_types::Database;
 
 pub use self::interruption::{ClientDeadline, QueryControl};
 pub use self::permissions::Permissions;

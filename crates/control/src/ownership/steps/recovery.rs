@@ -1,7 +1,7 @@
 //! Finds the copy from which a range continues after its serving replicas have lost their memory (G22, G23, G27).
 
 use keyval_messages::ownership::{Cause, Chain, Member, OnTotalLoss, Replica, ReplicaState, SetChain};
-use keyval_types::{Epoch, FeatureLevel, NodeId, ShardId, Stamp};
+use keyval_types::{Epoch, NodeId, ShardId, Stamp};
 
 use super::{NextStep, StepContext, Urgency, WaitReason};
 use crate::ownership::reports::NodeIncarnation;

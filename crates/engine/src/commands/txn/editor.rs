@@ -10,7 +10,7 @@
 use std::ops::Range;
 
 use keyval_messages::chain::{Change, DataRef};
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 use smallvec::SmallVec;
 
 use super::{Txn, unless_expired};

@@ -12,7 +12,7 @@ use keyval_messages::flushes::{Flush, RECORD_LIFETIME};
 use keyval_types::{Instant, Now, RangeId, Sequence};
 
 use super::garbage::Garbage;
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// The most records of a range's flushes, with or without their keys.
 const MAX_FLUSHES: usize = 8;

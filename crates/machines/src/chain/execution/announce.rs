@@ -18,8 +18,8 @@ use keyval_types::{NodeId, RangeId, Sequence, ShardId};
 
 use crate::chain::context::Context;
 use crate::chain::execution::Executor;
-use crate::chain::replication::Replication;
 use crate::store::Effect;
+use keyval_replication::Replication;
 
 /// What the ranges of a store know about pub/sub subscribers and `CLIENT TRACKING` clients.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +50,7 @@ impl Announcements {
 
     /// Whether there is room for a read's notifications. Writes need no such check, because unreplicated writes are limited.
     pub fn has_room(&self, ctx: &Context) -> bool {
-        self.0.len() < ctx.shared.limits.waiting
+        self.0.len() < ctx.shared.env.limits.waiting
     }
 
     /// Queues a cache invalidation for the keys of a write, to be sent once that write is on all replicas.

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use keyval_engine::commands::Cloned;
 use keyval_engine::keyspace::{CloneLimits, CollectionClone};
 use keyval_messages::chain::ReplicatedCommand;
-use keyval_types::{Database, FeatureLevel, RangeId};
+use keyval_types::{Database, RangeId};
 
 use super::Executor;
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 const COMMAND: &[u8] = b"COPY";
 
@@ -24,9 +24,10 @@ const COPIES_IN_MEMORY: usize = 4;
 /// Which collections a command at this head may clone. Larger ones are streamed.
 #[inline]
 pub(super) fn clone_limits(replication: &Replication, shared: &StoreContext) -> CloneLimits {
-    let limits = &shared.limits;
+    let limits = &shared.env.limits;
     // A joiner gets the records, and its copy would restart behind too many.
-    let for_log = if replication.has_joiner() { limits.dirty_bytes / 2 } else { 2 * limits.streaming_bytes };
+    let for_log =
+        if replication.membership().has_joiner() { limits.dirty_bytes / 2 } else { 2 * limits.streaming_bytes };
     let max_bytes = for_log.min(limits.memory / 2 / COPIES_IN_MEMORY);
     let clamp = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     CloneLimits { min_elements: clamp(limits.keys_a_step), max_bytes: clamp(max_bytes) }

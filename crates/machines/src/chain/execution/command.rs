@@ -20,7 +20,7 @@ use super::gate::{Barrier, Findings, Gate};
 use super::memory::{refuse_growth, waits_for_memory};
 use super::{Executor, GroupView, Watches};
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// What has come of a handler, besides its reply and its changes.
 #[derive(Default)]
@@ -135,7 +135,7 @@ impl Executor {
             let source = keyspace_of(key).and_then(|keyspace| keyspace.clone_source(key, keyspace));
             call.command.name == "copy" && source.is_some_and(|it| it.is_within(clone_limits(replication, shared), 0))
         };
-        is_oversized(call, keyspace_of, shared.limits.keys_a_step) && !is_cloned()
+        is_oversized(call, keyspace_of, shared.env.limits.keys_a_step) && !is_cloned()
     }
 
     #[inline(always)]
@@ -161,7 +161,8 @@ impl Executor {
         if call.command.keys != KeyPlaces::ONE || call.command.work.reaches_further {
             context.clone_limits = clone_limits(replication, ctx.shared);
         }
-        let StoreContext { change_log, groups, cleared, listeners, watches, limits, .. } = &mut *ctx.shared;
+        let StoreContext { change_log, groups, cleared, listeners, watches, env, .. } = &mut *ctx.shared;
+        let limits = &env.limits;
         let log = change_log.as_deref_mut().expect("no commit is under way");
         context.is_no_touch = invocation.request.is_some_and(|pending| pending.request.is_no_touch);
         context.prefetched = call.first_key().or_else(|| exec_routing_key(call)).zip(hint);
@@ -274,7 +275,7 @@ fn range_of(key: &[u8], invocation: &Invocation<'_>, shared: &StoreContext) -> R
 #[inline(always)]
 fn refusal(replication: &Replication, range: RangeId, call: Call<'_>, ctx: &Context) -> Option<Reply> {
     if call.command.work.level > FeatureLevel::OLDEST_LIVE
-        && let Some(Err(refusal)) = ctx.shared.mesh.dictionary().map(|it| it.check_command(call.command))
+        && let Some(Err(refusal)) = ctx.shared.env.mesh.dictionary().map(|it| it.check_command(call.command))
     {
         return Some(refusal);
     }

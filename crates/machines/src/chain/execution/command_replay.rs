@@ -16,11 +16,11 @@ use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
 use crate::chain::context::Context;
-use crate::chain::replication::{Replication, command_bytes};
 use keyval_engine::commands::{self, Args, Call, ChangeLog, Options, RangeChanges, arg_list};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{ChangeRef, DataRef, ReplicatedCommand, Write};
 use keyval_messages::ownership::ReplicationMode;
+use keyval_replication::{Replication, command_bytes};
 use keyval_types::{FeatureLevel, Now};
 
 /// The approximate wire overhead of a change.
@@ -34,10 +34,10 @@ pub(super) fn recipe(
     log: &ChangeLog,
     ctx: &Context,
 ) -> Option<ReplicatedCommand> {
-    let wanted = ctx.shared.mesh.mode() == ReplicationMode::Command
+    let wanted = ctx.shared.env.mesh.mode() == ReplicationMode::Command
         && command.work.level == FeatureLevel::BASE
         && !log.changes().any(ChangeRef::needs_data_types)
-        && replication.has_serving_successor()
+        && replication.downstream().has_serving_successor()
         && command_bytes(&args) < log.changes().map(|change| CHANGE_BYTES + change.data_bytes()).sum();
     let copied = || args.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
     wanted.then(|| ReplicatedCommand { words: copied(), wall_ms: ctx.now.wall_ms, digest: digest(log.changes()) })
@@ -50,7 +50,7 @@ pub(super) fn offered_recipe(
     entry: RangeChanges<'_>,
     ctx: &Context,
 ) -> Option<ReplicatedCommand> {
-    let arguments = entry.shorter_command().filter(|_| replication.has_serving_successor())?;
+    let arguments = entry.shorter_command().filter(|_| replication.downstream().has_serving_successor())?;
     Some(ReplicatedCommand { words: arguments.to_vec(), wall_ms: ctx.now.wall_ms, digest: digest(entry.changes()) })
 }
 
@@ -60,7 +60,7 @@ pub(super) fn replay(keyspace: &mut Keyspace, recipe: &ReplicatedCommand, ctx: &
     let options = match commands::resolve(Args(&arg_list(&recipe.words)))?.work.level {
         // The head replicates a string command only if it wrote plain strings, so no string becomes blocks in the replay.
         FeatureLevel::BASE => Options { packed_bytes: usize::MAX, ..Options::default() },
-        _ => Options { packed_bytes: ctx.shared.limits.packed_bytes, follows_redis_8: true, ..Options::default() },
+        _ => Options { packed_bytes: ctx.shared.env.limits.packed_bytes, follows_redis_8: true, ..Options::default() },
     };
     let changes = commands::execute_with(options, keyspace, now, &recipe.words).changes;
     (digest(changes.iter().map(ChangeRef::from)) == recipe.digest)

@@ -16,10 +16,14 @@ use super::command_replay::{offered_recipe, recipe, replay};
 use super::execute::{Admission, Invocation, Operation};
 use super::request::Session;
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::{Dataset, Replication, apply_changes};
+use keyval_messages::collections::dropped_by;
+use keyval_replication::{Dataset, Replication, StateMachine};
 
 /// A larger buffer for the entries of a write is freed instead of reused.
 pub(super) const MAX_REUSED_BYTES: usize = 64 << 10;
+
+/// A shorter write has too few elements to gain from [`Keyspace::build_collection`].
+const MIN_BUILT_BYTES: usize = 2 << 10;
 
 impl Executor {
     /// Makes the changes in the change log the next write. They must be sorted by range.
@@ -143,7 +147,7 @@ impl Executor {
     ) {
         let data = &mut self.ranges[range];
         debug_assert!(!data.is_lent, "{range}: written while a script has it");
-        let sequence = replication.next_sequence();
+        let sequence = replication.log().next_sequence();
         data.keyspace.tick(ctx.instant().seconds());
         change(&mut data.keyspace, ctx);
         data.keyspace.note_write(sequence);
@@ -228,6 +232,22 @@ fn new_outbox(range: RangeId, ctx: &Context) -> Outbox {
     outbox
 }
 
+/// Applies a write's changes to a keyspace, and to nothing else.
+fn apply_changes(range: RangeId, keyspace: &mut Keyspace, write: WriteRef<'_>, ctx: &mut Context) {
+    let mut changes = write.changes();
+    if matches!(write, WriteRef::Packed(text) if text.len() >= MIN_BUILT_BYTES) {
+        let built = keyspace.build_collection(write.changes());
+        changes.by_ref().take(built).for_each(drop);
+    }
+    for change in changes {
+        match (change, dropped_by(change)) {
+            (ChangeRef::Clear, _) => ctx.keep_flushed(range, std::mem::take(keyspace)),
+            (_, Some(serial)) => ctx.shared.garbage.add_collection(keyspace.take_collection(serial)),
+            _ => keyspace.apply(change),
+        }
+    }
+}
+
 impl Dataset for Executor {
     #[inline]
     fn keyspace(&self, range: RangeId) -> &Keyspace {
@@ -243,6 +263,13 @@ impl Dataset for Executor {
     #[inline]
     fn is_lent(&self, range: RangeId) -> bool {
         self.ranges[range].is_lent
+    }
+}
+
+impl StateMachine<Context<'_>> for Executor {
+    fn load(&mut self, range: RangeId, write: WriteRef<'_>, ctx: &mut Context) {
+        apply_changes(range, self.keyspace_mut(range), write, ctx);
+        ctx.shared.indexes.note_write(range, write);
     }
 
     #[inline]

@@ -8,8 +8,8 @@ use twox_hash::XxHash3_64;
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::memory::{Pool, candidate_count};
 use crate::chain::execution::{Executor, RangeData};
-use crate::chain::replication::Replication;
 use keyval_engine::keyspace::{Amount, Entry, Sample};
+use keyval_replication::Replication;
 use keyval_types::{Eviction, KeyspaceEvents, RangeId, Sequence};
 
 /// The lowest bits of a rank are a hash of the key, so that a cutoff can divide the keys that the policy ranks equally.

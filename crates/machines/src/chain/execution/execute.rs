@@ -26,9 +26,9 @@ use super::memory::waits_for_memory;
 use super::replies::ReplyKind;
 use super::request::{PendingRequest, ReplyTo, Session};
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::Replication;
-use crate::chain::replication::replies::Verdict;
 use crate::exactly_once::{Attempt, WriteId};
+use keyval_replication::Replication;
+use keyval_replication::Verdict;
 
 /// A command, and how it arrived.
 #[derive(Clone, Copy, Debug)]
@@ -141,7 +141,7 @@ impl<'a> Invocation<'a> {
     /// Whether the command is a direct call of this process. If it is answered at once, its reply cannot be lost.
     #[inline(always)]
     fn is_own_direct(&self, id: &WriteId, shared: &StoreContext) -> bool {
-        self.is_direct() && (id.sender.node, id.sender.incarnation) == (shared.me, shared.incarnation)
+        self.is_direct() && (id.sender.node, id.sender.incarnation) == (shared.env.me, shared.env.incarnation)
     }
 }
 
@@ -284,8 +284,9 @@ impl Executor {
             require(id.attempt == Attempt::First)?;
             return Ok(None);
         }
-        require(!replication.predates_tenure(Some(id)))?;
-        let Verdict::Answer(answer) = replication.verdict(id, invocation.writes, &mut ctx.shared.replies) else {
+        require(!replication.membership().predates_tenure(Some(id)))?;
+        let Verdict::Answer(answer) = replication.verdict(id, invocation.writes, &mut ctx.shared.resources.replies)
+        else {
             return Ok(None);
         };
         let pending = invocation.request.ok_or(Blocked::Later)?;
@@ -356,7 +357,9 @@ impl Executor {
     /// Whether a reply can be queued, or can be sent at once and so needs no room.
     fn may_reply_or_wait(&self, replication: &Replication, admission: Admission, ctx: &Context) -> bool {
         self.has_reply_room(ctx)
-            || admission.may_reply && !replication.waits_for_successor() && !replication.is_clean_frozen(ctx)
+            || admission.may_reply
+                && !replication.downstream().waits_for_successor()
+                && !replication.authority().is_clean_frozen(ctx.instant())
     }
 }
 
@@ -376,7 +379,7 @@ fn waits_for_indexes(invocation: &Invocation<'_>, shared: &StoreContext) -> bool
 
 /// Whether a command may have read a key whose last write is not on all replicas yet.
 fn has_dirty_key(replication: &Replication, invocation: &Invocation<'_>) -> bool {
-    let is_dirty = |key: &[u8]| replication.is_dirty(key);
+    let is_dirty = |key: &[u8]| replication.log().is_dirty(key);
     let may_be_dirty = |call: Call<'_>| call.command.reads_unnamed_keys() || call.keys().any(is_dirty);
     invocation.keyed().is_none_or(may_be_dirty) && !planted::is(Bug::DirtyRead)
 }
@@ -394,7 +397,7 @@ fn record_reply(
     let log = ctx.shared.change_log();
     let entries = if has_changes { log.clones().len() + log.by_range().count() } else { 1 };
     let is_pop = || invocation.keyed().is_some_and(Call::may_block);
-    replication.record_reply(id, &response, entries, is_pop, &mut ctx.shared.replies);
+    replication.record_reply(id, &response, entries, is_pop, &mut ctx.shared.resources.replies);
     reply.respond(response);
 }
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::chain::context::{Context, garbage};
 use crate::chain::execution::{Executor, RangeData};
-use crate::chain::replication::Replication;
 use keyval_engine::keyspace::earliest;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
+use keyval_replication::Replication;
 use keyval_types::{Instant, KeyspaceEvents, RangeId};
 
 /// The pause between two batches of deleting expired keys. It is shorter when expiry is behind.
@@ -57,7 +57,7 @@ impl Executor {
     pub(super) fn expire_in_turn(&mut self, replication: &mut Replication, range: RangeId, ctx: &mut Context) {
         let data = &mut self.ranges[range];
         if planted::is(Bug::ExpiryEverywhere) {
-            let expired = data.keyspace.expired(ctx.now.wall_ms, ctx.shared.limits.keys_a_step);
+            let expired = data.keyspace.expired(ctx.now.wall_ms, ctx.shared.env.limits.keys_a_step);
             expired.into_iter().for_each(|key| data.keyspace.apply(&Change::Delete(key)));
         }
         if data.expiry_turn.is_none_or(|turn| turn <= ctx.instant()) && data.has_expired_keys(ctx) {
@@ -65,7 +65,7 @@ impl Executor {
         }
         let data = &self.ranges[range];
         if data.is_expiry_behind() {
-            let most = ctx.shared.limits.dirty_bytes / data.bytes_per_key() + 1;
+            let most = ctx.shared.env.limits.dirty_bytes / data.bytes_per_key() + 1;
             let added = data.keyspace.expiring() - data.ttl_key_count;
             self.delete_expired(replication, range, most.min(2 * added), ctx);
             self.ranges[range].ttl_key_count = self.ranges[range].keyspace.expiring();
@@ -74,7 +74,7 @@ impl Executor {
 
     /// Deletes a batch of expired keys without waiting for a turn, as far as this step's quota allows.
     pub(super) fn expire(&mut self, replication: &mut Replication, range: RangeId, ctx: &mut Context) {
-        let most = ctx.shared.limits.keys_a_step;
+        let most = ctx.shared.env.limits.keys_a_step;
         let room = ctx.shared.expiry.room(ctx.instant(), most);
         // In a range with large keys, each counts as several, which bounds the memory freed in one step.
         let times = (self.ranges[range].bytes_per_key() * most / garbage::BYTES_PER_ROUND).max(1);
@@ -164,8 +164,8 @@ impl RangeData {
             return Some(now + left);
         }
         // Keys are overdue after this step: either the head may not write now, or other ranges used up the quota.
-        if !replication.may_reply_at(now, ctx.shared) || replication.is_parked() {
-            return Some(now + ctx.shared.mesh.timing().heartbeat_interval());
+        if !replication.may_reply_at(now, &ctx.shared.env) || replication.authority().is_parked() {
+            return Some(now + ctx.shared.env.mesh.timing().heartbeat_interval());
         }
         // When memory is full, expired keys are deleted at the highest rate.
         let is_full = ctx.shared.memory.is_scarce();

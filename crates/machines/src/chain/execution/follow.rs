@@ -14,7 +14,6 @@
 use bytes::Bytes;
 
 use crate::chain::context::Context;
-use crate::chain::replication::{OlderFollower, Replication};
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::readers::{self, Downgrade, Unsupported};
 use keyval_engine::keyspace::{Keyspace, RecordKey};
@@ -22,6 +21,7 @@ use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_messages::collections::dropped_by;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition};
+use keyval_replication::{OlderFollower, Replication};
 use keyval_resp::integer;
 use keyval_types::{Epoch, FeatureLevel, RangeId, Sequence, Stamp};
 use keyval_wire::codec;
@@ -35,16 +35,16 @@ pub(super) fn stamps_reply(
     (range, keyspace): (RangeId, &Keyspace),
     ctx: &Context,
 ) -> Reply {
-    let paused = ctx.shared.mesh.paused().map(|pause| (pause.since_ms, pause.by.0));
-    let applied = replication.last_write_to(range);
+    let paused = ctx.shared.env.mesh.paused().map(|pause| (pause.since_ms, pause.by.0));
+    let applied = replication.log().last_write_to(range);
     if paused.is_some() {
-        for mut follower in replication.older_followers(ctx).take_all(range) {
+        for mut follower in replication.followers().older(ctx.instant()).take_all(range) {
             let is_prepared = follower.at_cut.as_ref().is_some_and(|(stamp, _)| *stamp == applied);
             if follower.may_take_cut(ctx.instant()) && !is_prepared {
                 let source = Source { replication, range, keyspace, level: follower.level };
                 follower.at_cut = source.completion_after(follower.position.applied).map(|changes| (applied, changes));
             }
-            replication.older_followers(ctx).add(range, follower);
+            replication.followers().older(ctx.instant()).add(range, follower);
         }
     }
     Reply::bulk(codec::encode(&HeadPosition { applied, paused }))
@@ -62,29 +62,29 @@ pub(super) fn follow_reply(
         Err(refusal) => return refusal,
     };
     let level = readers::level_at_head(&words[2]);
-    replication.keep_for_follower(ctx);
-    replication.note_follower_behind(ctx);
+    replication.followers().keep_writes(ctx.instant());
+    replication.note_follower_behind(ctx.instant());
     if level < FeatureLevel::WHOLE_COLLECTIONS {
-        replication.avoid_drops(ctx);
+        replication.followers().avoid_drops(ctx.instant());
     }
     let is_older = readers::is_older(level);
     let known = match &place {
-        Some(place) if is_older => replication.older_followers(ctx).take(range, level, place),
+        Some(place) if is_older => replication.followers().older(ctx.instant()).take(range, level, place),
         _ => None,
     };
     let source = Source { replication, range, keyspace, level };
-    let place = place.filter(|place| source.replication.has_writes_after(range, place.applied));
+    let place = place.filter(|place| source.replication.log().has_writes_after(range, place.applied));
     // A head of release 0.4.0 may have sent this follower tombstones or logs, which would go stale.
     let place = place.filter(|place| !is_older || known.is_some() || !source.had_deferred_records(place.applied));
     let at_cut = known.and_then(|follower| follower.at_cut);
-    let reply = match source.reply(place, last, at_cut.as_ref(), ctx.shared.limits.chunk_bytes) {
+    let reply = match source.reply(place, last, at_cut.as_ref(), ctx.shared.env.limits.chunk_bytes) {
         Ok(reply) => reply,
         Err(unsupported) => return Reply::error(unsupported.to_string()),
     };
     if is_older {
         let at_cut = at_cut.filter(|(stamp, _)| stamp.sequence > reply.place.applied.sequence);
         let follower = OlderFollower { level, position: reply.place.clone(), last_seen: ctx.instant(), at_cut };
-        replication.older_followers(ctx).add(range, follower);
+        replication.followers().older(ctx.instant()).add(range, follower);
     }
     readers::encode_page(reply, level)
 }
@@ -115,7 +115,7 @@ impl Source<'_> {
             Some(reply) if reply.place.after.is_some() && reply.behind == 0 => self.with_keys(reply, limit),
             Some(reply) => Ok(reply),
             None => {
-                let applied = self.replication.last_write_to(self.range);
+                let applied = self.replication.log().last_write_to(self.range);
                 let place = FollowPosition { applied, after: None, in_elements: false };
                 self.with_keys(FollowReply { anew: true, changes: Vec::new(), place, behind: 0 }, limit)
             }
@@ -130,8 +130,8 @@ impl Source<'_> {
         at_cut: Option<&(Stamp, Vec<Change>)>,
         limit: usize,
     ) -> Result<Option<FollowReply>, Unsupported> {
-        let newest = self.replication.last_write_to(self.range);
-        let mut writes = self.replication.writes_after(self.range, place.applied).peekable();
+        let newest = self.replication.log().last_write_to(self.range);
+        let mut writes = self.replication.log().writes_after(self.range, place.applied).peekable();
         let mut downgrade = Downgrade::new(self.keyspace, self.level);
         let mut applied = place.applied;
         let mut changes = Vec::new();
@@ -182,11 +182,11 @@ impl Source<'_> {
 
     /// The completion of all writes after this one, if they can have one.
     fn completion_after(&self, previous: Stamp) -> Option<Vec<Change>> {
-        if !self.replication.has_writes_after(self.range, previous) {
+        if !self.replication.log().has_writes_after(self.range, previous) {
             return None;
         }
         let mut downgrade = Downgrade::new(self.keyspace, self.level);
-        for change in self.replication.writes_after(self.range, previous).flat_map(|(_, write)| write.changes()) {
+        for change in self.replication.log().writes_after(self.range, previous).flat_map(|(_, write)| write.changes()) {
             downgrade.admit(change).ok()?;
         }
         downgrade.completion()
@@ -194,7 +194,7 @@ impl Source<'_> {
 
     /// Whether the range has had a tombstone or a Bloom filter's log at any time since this write.
     fn had_deferred_records(&self, since: Stamp) -> bool {
-        let mut changes = self.replication.writes_after(self.range, since).flat_map(|(_, write)| write.changes());
+        let mut changes = self.replication.log().writes_after(self.range, since).flat_map(|(_, write)| write.changes());
         self.keyspace.has_deferred_records() || changes.any(readers::changes_deferred_record)
     }
 }

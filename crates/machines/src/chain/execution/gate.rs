@@ -17,7 +17,7 @@ use super::cross_range::{Claim, Intents};
 use super::held::HeldRequests;
 use super::ranges::{RangeData, Ranges};
 use super::{Cleared, GroupView};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// Only the first keys of a command are evidence for key groups.
 const MAX_SAMPLED_KEYS: usize = 64;
@@ -123,7 +123,7 @@ impl Gate<'_> {
         let findings = &mut self.findings;
         let range = checked.inspect_err(|barrier| findings.barrier = findings.barrier.max(Some(*barrier))).ok()?;
         if let Some(replication) = self.replication {
-            let is_dirty = || !replication.is_clean() && key.is_none_or(|key| replication.is_dirty(key));
+            let is_dirty = || !replication.is_clean() && key.is_none_or(|key| replication.log().is_dirty(key));
             findings.saw_dirty_key = findings.saw_dirty_key || is_dirty();
             if findings.used.last() != Some(&range) {
                 findings.used.push(range);

@@ -14,7 +14,7 @@ use keyval_types::{FeatureLevel, RangeId};
 use keyval_wire::codec;
 
 use crate::chain::context::Context;
-use crate::chain::replication::{OlderFollower, Replication};
+use keyval_replication::{OlderFollower, Replication};
 
 /// Whether these arguments of `MESH FOLLOW` are a mirror's.
 pub(super) fn is_mirror_request(arguments: &[Bytes]) -> bool {
@@ -30,19 +30,22 @@ pub(super) fn mirror_reply(
     ctx: &mut Context,
 ) -> Reply {
     let Ok(request) = codec::decode::<Request>(&arguments[4]) else { return errors::syntax() };
-    let begun = replication.begun(range);
-    let known =
-        request.position.as_ref().filter(|it| it.begun == begun && replication.has_writes_after(range, it.applied));
+    let begun = replication.membership().begun(range);
+    let known = request
+        .position
+        .as_ref()
+        .filter(|it| it.begun == begun && replication.log().has_writes_after(range, it.applied));
     // The writes of this reply stay too, because a mirror that restarts may ask for them again.
-    let read = known.map_or(replication.last_write_to(range), |position| position.applied).sequence;
+    let read = known.map_or(replication.log().last_write_to(range), |position| position.applied).sequence;
     replication.keep_for_mirror(read, ctx);
     // A keyspace that was loaded and not written since does not know yet how old its collections are.
-    keyspace.note_write(replication.last_write_to(range).sequence);
+    keyspace.note_write(replication.log().last_write_to(range).sequence);
     let level = readers::level_at_head(&arguments[2]);
     let filters = match known.zip(request.copy.as_ref()) {
         _ if !readers::is_older(level) => Filters::Stored,
         Some((position, (_, until))) => {
-            let follower = replication.older_followers(ctx).take(range, level, &copy_position(position, until));
+            let follower =
+                replication.followers().older(ctx.instant()).take(range, level, &copy_position(position, until));
             if follower.is_some() { Filters::Merged } else { Filters::MergedAnew }
         }
         None => Filters::Merged,
@@ -53,12 +56,12 @@ pub(super) fn mirror_reply(
     }
     response.updates.iter_mut().for_each(|(key, update)| readers::unpack_update(key, update, level));
     if response.starts_over || !response.updates.is_empty() {
-        replication.note_follower_behind(ctx);
+        replication.note_follower_behind(ctx.instant());
     }
     if let Some(until) = end_of_copy(&response).filter(|_| readers::is_older(level)) {
         let position = copy_position(&response.position, until);
         let follower = OlderFollower { level, position, last_seen: ctx.instant(), at_cut: None };
-        replication.older_followers(ctx).add(range, follower);
+        replication.followers().older(ctx.instant()).add(range, follower);
     }
     Reply::bulk(codec::encode(&response))
 }
@@ -92,9 +95,9 @@ fn mirror_response(
     has_intents: bool,
     ctx: &Context,
 ) -> Response {
-    let since = known.map_or(replication.last_write_to(range), |position| position.applied);
+    let since = known.map_or(replication.log().last_write_to(range), |position| position.applied);
     let mut changed = Changed::new(keyspace, since.sequence);
-    for (_, write) in replication.writes_after(range, since) {
+    for (_, write) in replication.log().writes_after(range, since) {
         changed.add_write(write.changes());
     }
     let wall_ms = ctx.now.wall_ms;
@@ -106,7 +109,7 @@ fn mirror_response(
             Reader::new(&changed, request, wall_ms, &is_home).with_filters(filters).read(&position.cursor)
         }
         None => {
-            let unchanged = Changed::new(keyspace, replication.last_write_to(range).sequence);
+            let unchanged = Changed::new(keyspace, replication.log().last_write_to(range).sequence);
             let request = Request { takes_page: request.takes_page, ..Request::default() };
             Reader::new(&unchanged, &request, wall_ms, &is_home).with_filters(filters).read(&Cursor::Start)
         }
@@ -114,7 +117,11 @@ fn mirror_response(
     Response {
         starts_over: known.is_none(),
         updates,
-        position: Position { begun: replication.begun(range), applied: replication.last_write_to(range), cursor },
+        position: Position {
+            begun: replication.membership().begun(range),
+            applied: replication.log().last_write_to(range),
+            cursor,
+        },
         client_writes: changed.client_writes(),
         has_intents,
     }

@@ -83,7 +83,6 @@ use keyval_types::{Instant, RangeId};
 use announce::Announcements;
 pub(super) use announce::Listeners;
 use blocking::Waiters;
-pub(crate) use cross_range::DECISION_LIFETIME;
 use cross_range::{Audit, Locks};
 pub(super) use cross_range::{CommitLeases, KeyTimes, TransactionCounters};
 pub(crate) use execute::{Invocation, Operation, Status};
@@ -102,10 +101,10 @@ pub use script::ScriptJob;
 pub(crate) use script::ScriptState;
 pub(super) use watch::Watches;
 
-use crate::chain::context::deadline::earliest;
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::range_map::RangeMap;
-use crate::chain::replication::{Replication, Tenure};
+use keyval_replication::RangeMap;
+use keyval_replication::earliest;
+use keyval_replication::{Replication, Tenure};
 
 /// One replica's keys, and everything that it keeps for clients.
 #[derive(Clone, Debug)]
@@ -136,6 +135,7 @@ pub(crate) struct Executor {
 
 impl Executor {
     pub fn new(ranges: RangeMap<RangeData>) -> Self {
+        let ranges = Ranges(ranges);
         Self {
             touched: Touched::new(&ranges),
             ranges,
@@ -156,7 +156,7 @@ impl Executor {
     pub fn into_ranges(mut self, replication: &Replication, ctx: &mut Context) -> RangeMap<RangeData> {
         assert!(self.loans.is_empty(), "{}: taken apart while a script runs", replication.id());
         self.end_tenure(replication, ctx);
-        self.ranges
+        self.ranges.0
     }
 
     #[inline(always)]
@@ -233,7 +233,7 @@ impl Executor {
         self.audit.run(&self.ranges, replication.is_head(), ctx);
         self.wake_waiters(replication, ctx);
         // The seal follows at once, so that no prepare comes between.
-        if replication.owes_seal() {
+        if replication.authority().owes_seal() {
             self.divide_intents(replication, ctx);
         }
     }
@@ -269,13 +269,13 @@ impl Executor {
     /// is busy with a large value, for a long script, or for copies that make room.
     #[inline]
     fn deadlines_suspended_until(&self, replication: &Replication, ctx: &Context) -> Option<Instant> {
-        let StoreContext { large_transfers, archive, limits, memory, .. } = &*ctx.shared;
+        let StoreContext { large_transfers, env, resources, memory, .. } = &*ctx.shared;
         if large_transfers.latest() <= ctx.instant() {
             return None;
         }
         let is_waiting = !replication.is_clean()
             || !self.loans.is_empty()
-            || archive.is_full(limits)
+            || resources.archive.is_full(&env.limits)
             || memory.is_waiting_for_spread();
         let until = large_transfers.until_in(replication.chain());
         (is_waiting && ctx.instant() < until).then_some(until)

@@ -4,6 +4,7 @@
 //! has fired, or a write has given them keys to expire or elements to sweep.
 
 use std::mem::offset_of;
+use std::ops::{Deref, DerefMut};
 
 use fixedbitset::FixedBitSet;
 use keyval_engine::commands::Keyspaces;
@@ -16,7 +17,7 @@ use super::groups::Traffic;
 use super::memory::Usage;
 use super::sweep::Sweep;
 use crate::chain::context::Context;
-use crate::chain::replication::range_map::RangeMap;
+use keyval_replication::RangeMap;
 
 /// The keys of one range, and what is derived from them. The field order is the memory layout.
 #[derive(Clone, Debug)]
@@ -106,7 +107,25 @@ impl RangeData {
     }
 }
 
-pub(super) type Ranges = RangeMap<RangeData>;
+/// The ranges of one replica.
+#[derive(Clone, Debug)]
+pub(super) struct Ranges(pub RangeMap<RangeData>);
+
+impl Deref for Ranges {
+    type Target = RangeMap<RangeData>;
+
+    #[inline(always)]
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl DerefMut for Ranges {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
+}
 
 impl Ranges {
     /// In ascending order.

@@ -19,8 +19,8 @@ use keyval_types::{Epoch, Instant, Sequence, prefetch};
 use super::Executor;
 use super::request::ReplyTo;
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::Replication;
 use crate::exactly_once::WriteId;
+use keyval_replication::Replication;
 
 /// The least time between two searches for replies that have timed out, each of which reads the whole queue.
 const TIMEOUT_RESOLUTION: Duration = Duration::from_millis(20);
@@ -71,7 +71,7 @@ impl WaitingReply {
 impl StoreContext {
     /// How long a client waits for an executed write to replicate: `client.park` plus two failure timeouts.
     pub fn write_timeout(&self) -> Duration {
-        self.park + 2 * self.mesh.timing().failure_timeout
+        self.park + 2 * self.env.mesh.timing().failure_timeout
     }
 }
 
@@ -96,7 +96,7 @@ impl WaitingReplies {
     #[inline]
     fn push(&mut self, waiting: WaitingReply, ctx: &mut Context) {
         if let Response::Reply(reply) = &waiting.reply {
-            ctx.shared.load.count_reply(reply, &ctx.shared.limits);
+            ctx.shared.load.count_reply(reply, &ctx.shared.env.limits);
         }
         let until = waiting.until(ctx.shared);
         self.deadline = Some(self.deadline.map_or(until, |known| known.min(until)));
@@ -154,7 +154,8 @@ impl Executor {
     /// Whether one more reply may wait.
     #[inline]
     pub(super) fn has_reply_room(&self, ctx: &Context) -> bool {
-        let StoreContext { limits, load, .. } = &*ctx.shared;
+        let StoreContext { env, load, .. } = &*ctx.shared;
+        let limits = &env.limits;
         self.replies.len() < limits.waiting_a_range.saturating_mul(self.ranges.all().len())
             && load.waiting() < limits.waiting
     }
@@ -199,7 +200,11 @@ impl Executor {
         let Some(oldest) = self.replies.queue.front().filter(|it| it.sequence <= replication.clean()) else { return };
         if replication.may_reply(ctx) || planted::is(Bug::WaitingUnleased) {
             ctx.shared.delays.note(replication.id(), Phase::Replication, oldest.to.since, ctx.now.instant);
-            self.replies.send(replication.clean(), replication.has_min_replicas(ctx), ctx);
+            self.replies.send(
+                replication.clean(),
+                replication.membership().has_min_replicas(&ctx.shared.env.mesh),
+                ctx,
+            );
         }
     }
 }

@@ -19,7 +19,7 @@ use super::held::RequestNumber;
 use super::mirror::{is_mirror_request, mirror_reply};
 use super::script::nothing_to_kill;
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// Identifies a client session in the mesh: the node that it is connected to, and its id there.
 pub(crate) type Session = (NodeId, u64);
@@ -85,7 +85,7 @@ impl PendingRequest {
 
     /// Whether the request must be refused as busy: this step of the store has read too many bytes, or has refused its queue before.
     pub fn is_over_step_limit(&self, shared: &StoreContext) -> bool {
-        shared.load.is_over_step_limit(self, shared.me, &shared.limits)
+        shared.load.is_over_step_limit(self, shared.env.me, &shared.env.limits)
     }
 
     pub fn refuse(self, why: NotApplied, ctx: &mut Context) {
@@ -102,7 +102,7 @@ impl PendingRequest {
     pub fn answer(&self, response: impl Into<Response>, ctx: &mut Context) {
         let response = response.into();
         if let Response::Reply(reply) = &response {
-            ctx.shared.load.count_reply(reply, &ctx.shared.limits);
+            ctx.shared.load.count_reply(reply, &ctx.shared.env.limits);
         }
         ctx.answer(self.reply_to, response.into());
     }

@@ -34,8 +34,8 @@ use crate::chain::execution::groups::{Cleared, ClearedKeys, GroupView};
 use crate::chain::execution::memory::refuse_growth;
 use crate::chain::execution::ranges::{RangeData, Ranges};
 use crate::chain::execution::request::PendingRequest;
-use crate::chain::replication::Replication;
 use crate::scripts::LongScripts;
+use keyval_replication::{RangeMap, Replication};
 
 /// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit. Further ones wait.
 const MAX_LONG_SCRIPTS: usize = 4;
@@ -196,11 +196,11 @@ fn busy() -> Reply {
 
 impl StoreContext {
     fn stored_scripts(&self) -> Arc<Scripts> {
-        self.mesh.dictionary().map(|dictionary| dictionary.scripts.clone()).unwrap_or_default()
+        self.env.mesh.dictionary().map(|dictionary| dictionary.scripts.clone()).unwrap_or_default()
     }
 
     fn users(&self) -> Option<Arc<Users>> {
-        self.mesh.dictionary().map(|dictionary| dictionary.users.clone())
+        self.env.mesh.dictionary().map(|dictionary| dictionary.users.clone())
     }
 
     /// The environment (stored scripts, clock and users) for a script that runs on the worker's own thread.
@@ -259,7 +259,8 @@ impl Executor {
     ) {
         let ScriptState { clock, limits, .. } = ctx.shared.scripts;
         let Some(clock) = clock else { return pending.answer(busy(), ctx) };
-        let limits = ctx.shared.mesh.dictionary().map_or(limits, |dictionary| limits.overridden_by(&dictionary.config));
+        let limits =
+            ctx.shared.env.mesh.dictionary().map_or(limits, |dictionary| limits.overridden_by(&dictionary.config));
         let mut borrowed = Vec::new();
         for range in ranges.iter().copied() {
             let data = &mut self.ranges[range];
@@ -285,9 +286,9 @@ impl Executor {
             users: ctx.shared.users(),
             server: ctx.shared.scripts.server.clone(),
             audience: ctx.shared.listeners.audience.clone(),
-            borrowed: Ranges::new(borrowed),
+            borrowed: Ranges(RangeMap::new(borrowed)),
             spans_shard: pending.request.spans_shard,
-            keys_a_step: ctx.shared.limits.keys_a_step,
+            keys_a_step: ctx.shared.env.limits.keys_a_step,
             log: ctx.shared.change_log().fork(home),
             clock,
             limits,
@@ -328,7 +329,7 @@ impl Executor {
         ctx.shared.scripts.lent.retain(|range| job.borrowed.get(*range).is_none());
         ctx.shared.scripts.borrowers -= 1;
         ctx.shared.indexes.resume_deferred();
-        for (range, data) in job.borrowed.into_entries() {
+        for (range, data) in job.borrowed.0.into_entries() {
             self.ranges[range].keyspace = data.keyspace;
             self.ranges[range].is_lent = false;
             self.touched.insert(range);

@@ -21,7 +21,7 @@ use keyval_types::{Instant, RangeId, Sequence};
 
 use crate::chain::context::{Context, garbage};
 use crate::chain::execution::{Executor, RangeData};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// The head deletes elements of deleted collections ahead of its turn only once `Sweep::debt` has reached this.
 const MIN_DEBT: usize = 64;
@@ -60,7 +60,7 @@ impl Sweep {
         }
         self.noticed =
             garbage.collections().filter(|serial| drops.binary_search(serial).is_err()).take(limit).collect();
-        self.noticed_after = Sequence(replication.next_sequence().0 - 1);
+        self.noticed_after = Sequence(replication.log().next_sequence().0 - 1);
         drops.into_iter().map(drop_collection).collect()
     }
 }
@@ -93,7 +93,7 @@ impl Executor {
         if keyspace.orphan_count() == 0 || !replication.is_head() {
             return;
         }
-        let limits = ctx.shared.limits;
+        let limits = ctx.shared.env.limits;
         let has_turn = sweep.turn.take_if(|turn| *turn <= ctx.instant()).is_some();
         if !replication.is_replicating(sweep.last_batch) {
             sweep.unacknowledged_batches = 0;
@@ -110,7 +110,7 @@ impl Executor {
             return;
         }
         let garbage = Garbage::of(keyspace, self.locks.drafts(range));
-        let deletions = match replication.may_drop(ctx) {
+        let deletions = match replication.followers().understand_drops(ctx.instant()) {
             true => [sweep.take_drops(&garbage, replication, limit.keys), garbage.sweep_hidden(limit)].concat(),
             false => garbage.sweep(limit),
         };
@@ -119,7 +119,7 @@ impl Executor {
             return;
         }
         sweep.debt = sweep.debt.saturating_sub(deletions.len());
-        sweep.last_batch = replication.next_sequence();
+        sweep.last_batch = replication.log().next_sequence();
         sweep.unacknowledged_batches += 1;
         self.commit_internal(replication, range, deletions, ctx);
     }
@@ -140,12 +140,12 @@ impl Executor {
             return sweep.turn;
         }
         let now = ctx.instant();
-        let may_write = replication.may_reply_at(now, ctx.shared) && !replication.is_parked();
+        let may_write = replication.may_reply_at(now, &ctx.shared.env) && !replication.authority().is_parked();
         // Staged elements become garbage without any write when their transaction loses its locks, so the head keeps looking.
         let is_due = may_write && !Garbage::of(keyspace, self.locks.drafts(range)).is_empty();
         Some(*sweep.turn.insert(match is_due {
             true => ctx.shared.expiry.turn(now, Duration::ZERO),
-            false => now + ctx.shared.mesh.timing().heartbeat_interval(),
+            false => now + ctx.shared.env.mesh.timing().heartbeat_interval(),
         }))
     }
 }

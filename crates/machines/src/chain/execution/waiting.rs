@@ -18,12 +18,12 @@ use super::execute::Blocked;
 use super::held::RequestNumber;
 use super::request::{PendingRequest, RequestKind};
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 impl Executor {
     /// Executes a request that has arrived at the head, or holds it.
     pub fn submit(&mut self, replication: &mut Replication, mut pending: PendingRequest, ctx: &mut Context) {
-        if replication.predates_tenure(pending.request.id.as_ref()) {
+        if replication.membership().predates_tenure(pending.request.id.as_ref()) {
             return pending.refuse_with_queue(NotApplied::NotHead(replication.epoch()), ctx);
         }
         if matches!(pending.kind, RequestKind::Kill) && self.kill_scripts(pending.request.range(), ctx) {
@@ -59,7 +59,8 @@ impl Executor {
     /// on other keys and for the requests that release the locks. Beyond that they wait in their
     /// routers, unless the lock is a stuck intent.
     fn refusal_for_room(&mut self, pending: &PendingRequest, blocked: &Blocked, ctx: &Context) -> Option<NotApplied> {
-        let StoreContext { load, limits, .. } = &*ctx.shared;
+        let StoreContext { env, load, .. } = &*ctx.shared;
+        let limits = &env.limits;
         let has_room = load.has_room_to_hold(pending, self.held.count(pending.request.range()), limits);
         let conflict = match blocked {
             Blocked::NeedsThread(_) => return None,
@@ -129,7 +130,7 @@ impl Executor {
     /// `phase` is what the request has waited for.
     fn retry(&mut self, replication: &mut Replication, number: RequestNumber, phase: Phase, ctx: &mut Context) {
         let pending = self.held.get(number);
-        if replication.predates_tenure(pending.request.id.as_ref()) {
+        if replication.membership().predates_tenure(pending.request.id.as_ref()) {
             return self.refuse_queue(number, NotApplied::NotHead(replication.epoch()), ctx);
         }
         if pending.is_over_step_limit(ctx.shared) {

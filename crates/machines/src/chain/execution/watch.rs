@@ -27,7 +27,7 @@ use twox_hash::XxHash3_64;
 
 use crate::chain::context::Context;
 use crate::chain::execution::RangeData;
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// The limit on the watched keys of one store, about 20 MB with short keys. The oldest is dropped for a new one, which aborts its transactions.
 pub(in crate::chain) const MAX_ENTRIES: usize = 100_000;

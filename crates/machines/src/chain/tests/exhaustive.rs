@@ -15,7 +15,7 @@ use std::hash::Hasher;
 
 use super::tail::KEY;
 use super::*;
-use crate::chain::replication::replies::tail::is_tail_of_pair;
+use keyval_replication::is_tail_of_pair;
 
 /// How many events of each kind may still happen.
 #[derive(Clone, Copy, Debug)]
@@ -404,9 +404,9 @@ impl State {
     fn hash_replica(&self, node: &Node, print: &mut Fingerprint) {
         let (shared, replica) = node.store.internals(R);
         let Some(replica) = replica else { return };
-        let log = replica.replication.model_state(shared, self.features.tail_replies, |at| self.ahead(at));
+        let log = replica.replication.model_state(&shared.env, self.features.tail_replies, |at| self.ahead(at));
         let _ = write!(print, "{log}{}", replica.executor.model_state());
-        let _ = write!(print, "{:?}{:?}", shared.window, shared.retain_until.map(|it| self.ahead(it)));
+        let _ = write!(print, "{:?}{:?}", shared.resources.window, shared.env.retain_until.map(|it| self.ahead(it)));
         let _ = write!(
             print,
             "{:?}",

@@ -125,7 +125,7 @@ impl Survey {
     }
 
     fn count_ranges(&mut self, pass: &mut Pass, replicas: &Replicas, shared: &StoreContext) -> Vec<Run> {
-        let sharded = shared.mesh.dictionary().map_or(0, |dictionary| dictionary.sharded_ranges());
+        let sharded = shared.env.mesh.dictionary().map_or(0, |dictionary| dictionary.sharded_ranges());
         let mut runs: Vec<Run> = Vec::new();
         for range in replicas.ranges() {
             let database = &mut self.databases[shared.groups.database_of(range.id()).number()];

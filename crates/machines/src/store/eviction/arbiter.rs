@@ -132,7 +132,7 @@ impl Arbiter {
     /// Acts on the latest reports. Returns when it must be called again.
     pub fn run(&mut self, mail: &mut Mail, random: &mut Random, ctx: &mut Context) -> Option<Instant> {
         let now = ctx.instant();
-        let timing = *ctx.shared.mesh.timing();
+        let timing = *ctx.shared.env.mesh.timing();
         self.on_usage(ARBITER, ctx.shared.memory.report());
         let waits_for_spread = self.review_spread_wait(ctx);
         let mut has_news = std::mem::take(&mut self.has_new_limits);

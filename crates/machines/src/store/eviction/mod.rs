@@ -23,7 +23,6 @@ use keyval_messages::forwarding::MemoryMessage;
 use keyval_types::{Instant, NodeId, Now};
 
 use super::{Config, Effect, Store};
-use crate::chain::context::deadline::earliest;
 use crate::chain::{Context, Memory, Policies, ShardReplica};
 use arbiter::Arbiter;
 use campaign::patience;
@@ -31,6 +30,7 @@ use keyval_control::compatibility::Compatibility;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::memory_rules::{Scope, ScopeUsage};
 use keyval_control::spread::Prospect;
+use keyval_replication::earliest;
 use orders::Orders;
 use population::Heads;
 use protocol::{ARBITER, Mail, Message};
@@ -130,7 +130,7 @@ impl Duties {
 
     fn on_message(&mut self, from: NodeId, message: Message, heads: &mut Heads<'_>) {
         let Mail { me, worker, workers, .. } = self.mail;
-        let expires = heads.ctx.instant() + patience(heads.ctx.shared.mesh.timing());
+        let expires = heads.ctx.instant() + patience(heads.ctx.shared.env.mesh.timing());
         match message {
             Message::Allowances(allowances) if from == me => heads.ctx.shared.memory.allow(&allowances),
             Message::Status(closed) if from != me => heads.ctx.shared.memory.on_status(from, closed, expires),
@@ -202,7 +202,7 @@ impl Store {
         let workers = self.config.workers;
         let container_limit = self.container_limit.filter(|_| Compatibility::of(dictionary) >= Compatibility::V0_6);
         let limit = self.node_memory(dictionary).or(container_limit);
-        let policies = Policies::new(dictionary, limit, self.shared.limits.eviction);
+        let policies = Policies::new(dictionary, limit, self.shared.env.limits.eviction);
         if let Some(arbiter) = &mut self.evictor.duties.arbiter {
             arbiter.adopt(now.instant, policies.limits(), dictionary, self.config.me);
             if !policies.limits().is_empty() {

@@ -43,7 +43,7 @@ impl Orders {
             .collect();
         let offers = populations.iter().map(|population| population.offer(heads)).collect();
         self.offered.retain(|_, (_, until)| now < *until);
-        self.offered.insert((node, quota), (populations, now + patience(heads.ctx.shared.mesh.timing())));
+        self.offered.insert((node, quota), (populations, now + patience(heads.ctx.shared.env.mesh.timing())));
         offers
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keyval_engine::keyspace::{FULL_SAMPLING_RATE, ReadSample};
-use keyval_types::{FeatureLevel, Instant, NodeId, RangeId};
+use keyval_types::{Instant, NodeId, RangeId};
 
 use super::protocol::Message;
 use crate::chain::ShardReplica;

@@ -147,7 +147,7 @@ impl Job {
     /// Whether this store has headed the job's shard since the job began (guard Q3).
     pub fn is_at_head(&self, replicas: &Replicas) -> bool {
         let replication = replicas.shard(self.home).map(|shard| &shard.replication);
-        replication.is_some_and(|it| it.is_head() && !it.is_fragment() && it.epoch() == self.scope.epoch)
+        replication.is_some_and(|it| it.is_head() && !it.membership().is_fragment() && it.epoch() == self.scope.epoch)
     }
 
     pub fn is_runnable(&self) -> bool {

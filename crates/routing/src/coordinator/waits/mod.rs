@@ -13,8 +13,6 @@
 mod key_line;
 mod key_lines;
 mod positions;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -12,8 +12,23 @@ use keyval_messages::response::Response;
 use keyval_resp::borrow_arguments;
 use keyval_types::{Instant, RangeId, ShardId};
 
-use crate::direct::ClientOptions;
-use crate::exactly_once::WriteId;
+use keyval_replication::exactly_once::WriteId;
+use keyval_resp::Protocol;
+use keyval_types::Database;
+
+/// The state of a connection that its data commands depend on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientOptions {
+    /// The RESP version in which to encode the replies.
+    pub protocol: Protocol,
+    /// The database that the client has selected.
+    pub database: Database,
+    /// Whether the client is on the client port. Its commands may then use all ranges of a shard
+    /// together, and are forwarded to other nodes rather than answered with `MOVED`.
+    pub forwards: bool,
+    /// Whether the client accepts a read from a replica that is not the head.
+    pub replica_reads: bool,
+}
 
 /// One connection's commands for one shard, as the client sent them. They run in this order.
 #[derive(Clone, Debug)]

@@ -23,10 +23,10 @@ pub(super) use retry::Retried;
 
 use super::state::{Destination, Sent};
 use super::{Action, Effect, MAX_MESSAGE_BYTES, Router, refusals};
-pub use crate::chain::replication::replies::tail::TailReply;
-use crate::chain::replication::replies::tail::is_tail_of_pair;
-use crate::direct::ClientOptions;
-use crate::exactly_once::{Attempt, WriteId, needs_numbers};
+pub use commands::ClientOptions;
+pub use keyval_replication::TailReply;
+use keyval_replication::exactly_once::{Attempt, WriteId, needs_numbers};
+use keyval_replication::is_tail_of_pair;
 
 /// A store that declines a command declines the rest of the message too. So that the other
 /// connections rarely pay for that, each gets messages of its own for this long afterwards.

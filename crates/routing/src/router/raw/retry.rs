@@ -19,9 +19,9 @@ use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Instant, RangeId};
 
 use super::{RawCommand, RawCommands, RawEffect};
-use crate::exactly_once::{Attempt, WriteId};
 use crate::router::state::CommandId;
 use crate::router::{Effect, Router};
+use keyval_replication::exactly_once::{Attempt, WriteId};
 
 /// The ticket of the requests that repeat raw commands. No `Effect::Answer` has it.
 const RETRY_TICKET: u64 = 0;

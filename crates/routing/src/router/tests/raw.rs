@@ -9,7 +9,7 @@ use keyval_resp::Protocol;
 use keyval_types::{Database, RangeId, ShardId};
 
 use super::*;
-use crate::direct::ClientOptions;
+use crate::router::raw::ClientOptions;
 use crate::router::raw::{RawCommands, RawReply, TailReply};
 
 const CLIENT: ClientOptions =

@@ -31,7 +31,7 @@ use self::waiters::Role;
 use super::execute::{Blocked, Invocation, Operation, Status, respond, take_reply};
 use super::{Executor, ReplyTo};
 use crate::chain::context::Context;
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// The limit on the memory of one store's blocked clients. A client that is blocked on one short key takes about 400 bytes.
 pub(in crate::chain) const MAX_WAITER_BYTES: usize = 64 << 20;

@@ -19,7 +19,7 @@ use keyval_wire::codec;
 use super::Caller;
 use crate::chain::context::Context;
 use crate::chain::execution::{Executor, RangeData};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// The limits on one range's receipts (stored results): their number, and the bytes beyond which new ones omit the result.
 pub(in crate::chain) const MAX_RECEIPTS: usize = 65_536;
@@ -66,7 +66,7 @@ pub(in crate::chain::execution) struct Receipts<'a> {
 
 impl RangeData {
     pub(super) fn receipts(&self, replication: &Replication) -> Receipts<'_> {
-        Receipts { keyspace: &self.keyspace, sequence: replication.next_sequence() }
+        Receipts { keyspace: &self.keyspace, sequence: replication.log().next_sequence() }
     }
 
     /// Whether the range has receipts, and no time to delete them yet.
@@ -92,7 +92,7 @@ impl Executor {
             let is_done = !self.ranges[range].is_lent
                 && replication.accepts_writes(ctx)
                 && self.delete_receipts(replication, range, purge.through, ctx);
-            let retry = Purge { at: now + ctx.shared.mesh.timing().heartbeat_interval(), ..purge };
+            let retry = Purge { at: now + ctx.shared.env.mesh.timing().heartbeat_interval(), ..purge };
             self.ranges[range].purge = (!is_done).then_some(retry);
         }
         if replication.is_head() && self.ranges[range].misses_purge() {

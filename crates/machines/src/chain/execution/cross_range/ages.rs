@@ -12,7 +12,7 @@ use twox_hash::XxHash3_64;
 
 use crate::chain::context::Context;
 use crate::chain::execution::RangeData;
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// The number of times that the store keeps by key. Keys with the same index share one.
 const KEY_TIMES: usize = 16_384;
@@ -86,13 +86,13 @@ impl RangeData {
         let now = ctx.instant();
         let RangeTimes { mut written, flushed } = self.times;
         // A key that the read has found expired changes now. Where replicas serve reads, so does one that they may not have yet.
-        let is_unsettled = ctx.shared.replica_reads.may_be_served(now) && !replication.is_clean();
+        let is_unsettled = ctx.shared.env.replica_reads.may_be_served(now) && !replication.is_clean();
         if is_unsettled || !ctx.shared.change_log().is_empty() {
             return Duration::ZERO;
         }
         if now < written + RECENT {
             written = written.min(ctx.shared.key_times.latest(key, now));
         }
-        now.since(written.max(flushed).max(replication.stale_reads_until()))
+        now.since(written.max(flushed).max(replication.authority().stale_reads_until()))
     }
 }

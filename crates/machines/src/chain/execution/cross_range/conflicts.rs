@@ -17,7 +17,7 @@ use crate::chain::context::Context;
 use crate::chain::execution::Executor;
 use crate::chain::execution::execute::{Blocked, Invocation, Operation, require};
 use crate::chain::execution::request::{PendingRequest, RequestKind};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 impl Executor {
     /// Whether a cross-range transaction has locked anything in a range.
@@ -187,7 +187,7 @@ impl Executor {
 /// A backup takes `MESH STAMPS` of a paused mesh as its snapshot point. That must not split a
 /// transaction, so the request waits for all prepared ones (guard T13).
 fn is_snapshot_point(pending: &PendingRequest, ctx: &Context) -> bool {
-    matches!(pending.kind, RequestKind::Stamps) && ctx.shared.mesh.paused().is_some()
+    matches!(pending.kind, RequestKind::Stamps) && ctx.shared.env.mesh.paused().is_some()
 }
 
 /// A script or an `EXEC` only reads at first. As a write it would wait for every older attempt, and

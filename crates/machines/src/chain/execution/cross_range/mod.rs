@@ -42,14 +42,13 @@ pub(super) use locks::{Access, Claim, Intents, LockEvent, Locks};
 pub(crate) use locks::{Conflict, TransactionCounters};
 use locks::{HolderId, Rank};
 pub(super) use overdue::Audit;
-pub(crate) use overdue::DECISION_LIFETIME;
 
 use super::Executor;
 use super::execute::{Blocked, Invocation, Operation, Status, done, require};
 use super::groups::{is_stale_coordinator, note_cleared};
 use super::memory::{refuse_growth, waits_for_memory};
 use crate::chain::context::Context;
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 impl Executor {
     /// Executes a request of a cross-range transaction's coordinator.
@@ -81,7 +80,7 @@ impl Executor {
                 }
                 // Staging is a write, so it is refused at once while writes are paused (guard T13).
                 Some(ParticipantRequest::Run { steps, .. })
-                    if ctx.shared.mesh.paused().is_some() && steps.iter().any(Step::is_replicated) =>
+                    if ctx.shared.env.mesh.paused().is_some() && steps.iter().any(Step::is_replicated) =>
                 {
                     ParticipantReply::Paused
                 }
@@ -169,7 +168,7 @@ impl Executor {
             calls,
             out_of_memory: out_of_memory.as_ref(),
             is_unchanged: &is_unchanged,
-            page_elements: shared.limits.keys_a_step,
+            page_elements: shared.env.limits.keys_a_step,
         };
         let log = shared.change_log.as_deref_mut().expect("no commit is under way");
         let results = holder.draft.run((steps, plan), (keyspace, log), context);

@@ -6,21 +6,17 @@
 //! removed. Ages are measured by the head's monotonic clock, and restart with each new head.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use keyval_engine::commands::cross_range::StoredIntent;
 use keyval_engine::keyspace::Ledger;
 use keyval_messages::cross_range::{AttemptId, Decision, Overdue};
+use keyval_routing::coordinator::DECISION_LIFETIME;
 use keyval_types::{Instant, RangeId};
 use keyval_wire::codec;
 
 use crate::chain::context::Context;
 use crate::chain::execution::ranges::Ranges;
 use crate::store::Effect;
-
-/// A decision or a fence is kept for at least this long unless its coordinator deletes it, because
-/// the coordinator may still ask for the outcome, or its prepare may still arrive.
-pub(crate) const DECISION_LIFETIME: Duration = Duration::from_secs(45);
 
 const TABLES: [Ledger; 3] = [Ledger::Intents, Ledger::Decisions, Ledger::Fences];
 
@@ -39,7 +35,7 @@ impl Audit {
 
     /// Has the shard checked within a heartbeat. Most records are gone by then, and so cost nothing.
     pub fn note_records(&mut self, ctx: &Context) {
-        let soon = ctx.instant() + ctx.shared.mesh.timing().heartbeat_interval();
+        let soon = ctx.instant() + ctx.shared.env.mesh.timing().heartbeat_interval();
         self.next_check = Some(self.next_check.map_or(soon, |next| next.min(soon)));
     }
 
@@ -55,7 +51,7 @@ impl Audit {
 
     fn check(&mut self, ranges: &Ranges, ctx: &mut Context) {
         let now = ctx.instant();
-        let heartbeat = ctx.shared.mesh.timing().heartbeat_interval();
+        let heartbeat = ctx.shared.env.mesh.timing().heartbeat_interval();
         let before = std::mem::take(&mut self.seen);
         for data in ranges.all().iter().filter(|data| data.keyspace.ledger_count() > 0) {
             for (index, table) in TABLES.into_iter().enumerate() {

@@ -10,7 +10,7 @@ use keyval_engine::commands::{ReplyWriter, Txn};
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::execute::{Blocked, Handled, Invocation, done, reject, require};
 use crate::chain::execution::{Executor, RangeData};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// The most keys that one request looks at.
 const MAX_COUNT: usize = 10_000;
@@ -35,7 +35,7 @@ impl Executor {
         self.announce_groups(replication, range, ctx)?;
         let mut listing = self.ranges[range].departing_keys(cursor, count.min(MAX_COUNT), ctx.shared);
         // The last reply follows an empty write, and so leaves only once the writes so far are durable (guard K5).
-        if listing.cursor == 0 && replication.may_commit_before_durable(&ctx.shared.limits) {
+        if listing.cursor == 0 && replication.may_commit_before_durable(&ctx.shared.env.limits) {
             require(replication.accepts_writes(ctx))?;
             self.commit_internal(replication, range, Vec::new(), ctx);
         }

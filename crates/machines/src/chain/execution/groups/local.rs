@@ -16,7 +16,7 @@ use crate::chain::execution::Executor;
 use crate::chain::execution::execute::{Handled, Invocation, Operation, done, respond};
 use crate::chain::execution::memory::refuse_growth;
 use crate::chain::execution::request::{PendingRequest, RequestKind};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 impl Executor {
     /// Moves the keys that a client's request names, in a write of their own, so that the request need not be relocated.

@@ -32,7 +32,7 @@ use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::execute::{Blocked, Handled, Invocation, Operation, require};
 use crate::chain::execution::request::RequestKind;
 use crate::chain::execution::{Executor, RangeData};
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// What a range counts for the placement of key groups and heads.
 #[derive(Clone, Debug, Default)]
@@ -93,9 +93,10 @@ impl Executor {
         range: RangeId,
         ctx: &mut Context,
     ) -> Result<(), Blocked> {
-        let StoreContext { groups, replica_reads, .. } = &*ctx.shared;
+        let StoreContext { groups, env, .. } = &*ctx.shared;
         let version = groups.version();
-        let is_needed = groups.is_moving() && groups.holds_zero(range) && replica_reads.may_be_served(ctx.instant());
+        let is_needed =
+            groups.is_moving() && groups.holds_zero(range) && env.replica_reads.may_be_served(ctx.instant());
         if is_needed && self.announced_groups != version {
             require(replication.accepts_writes(ctx))?;
             self.commit_internal(replication, range, Vec::new(), ctx);
@@ -138,7 +139,7 @@ impl RangeData {
     /// Counts a data command that has run for a client of the node `from`, so that the head can follow its clients.
     #[inline]
     pub fn count_forwarded(&mut self, from: NodeId, shared: &StoreContext) {
-        if from == shared.me || !(shared.groups.is_packed() || shared.groups.is_pinned(self.id)) {
+        if from == shared.env.me || !(shared.groups.is_packed() || shared.groups.is_pinned(self.id)) {
             return;
         }
         match self.traffic.forwarded.iter_mut().find(|(node, _)| *node == from) {

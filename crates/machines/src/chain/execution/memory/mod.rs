@@ -27,8 +27,8 @@ pub(crate) use policies::{Limit, Policies, Pool, Quota};
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::RangeData;
-use crate::chain::replication::Replication;
 use keyval_control::memory_rules::Scope;
+use keyval_replication::Replication;
 
 pub use keyval_messages::heartbeat::FULL_LEVEL;
 /// A full node is reported as full until its memory use has dropped to this many thousandths of its limit.
@@ -326,7 +326,7 @@ impl RangeData {
             return;
         }
         let bytes =
-            if replication.is_spare_copy() { 0 } else { self.keyspace.bytes() + replication.old_bytes(self.id) };
+            if replication.is_spare_copy() { 0 } else { self.keyspace.bytes() + replication.copy().old_bytes(self.id) };
         let before = self.memory;
         self.memory.bytes = bytes;
         shared.memory.held = shared.memory.held + bytes - before.bytes;
@@ -379,11 +379,11 @@ pub(super) fn waits_for_memory(
     may_grow: impl FnOnce() -> bool,
     ctx: &mut Context,
 ) -> bool {
-    let StoreContext { memory, me, .. } = &mut *ctx.shared;
+    let StoreContext { memory, env, .. } = &mut *ctx.shared;
     if !memory.is_restricted || !may_grow() {
         return false;
     }
-    let (pressure, ..) = memory.pressure(range, replication, *me);
+    let (pressure, ..) = memory.pressure(range, replication, env.me);
     memory.has_waiters |= pressure == Pressure::Wait;
     pressure == Pressure::Wait || is_direct && pressure == Pressure::Refuse
 }
@@ -395,18 +395,18 @@ pub(super) fn refuse_growth(replication: &Replication, range: RangeId, ctx: &Con
     if !shared.memory.is_restricted {
         return None;
     }
-    let (pressure, node, quota) = shared.memory.pressure(range, replication, shared.me);
+    let (pressure, node, quota) = shared.memory.pressure(range, replication, shared.env.me);
     (pressure == Pressure::Refuse).then(|| out_of_memory(node, quota, shared))
 }
 
 #[cold]
 fn out_of_memory(node: NodeId, quota: Quota, shared: &StoreContext) -> Reply {
-    let node = shared.mesh.name_of(node);
+    let node = shared.env.mesh.name_of(node);
     let scope = match quota {
         Quota::Node => return errors::out_of_memory(&node),
         Quota::Scope(Scope::Database(database)) => format!("database {database}"),
         Quota::Scope(Scope::Group(range)) => {
-            let group = shared.mesh.dictionary().and_then(|dictionary| dictionary.groups().of_range(range));
+            let group = shared.env.mesh.dictionary().and_then(|dictionary| dictionary.groups().of_range(range));
             format!("group {}", group.map_or("", |group| group.name.as_str()))
         }
     };

@@ -142,7 +142,7 @@ fn a_range_that_is_too_large_for_one_archive_record_keeps_its_old_keys_in_memory
     let mut mesh = outdated(limits(BEHIND));
     mesh.commit_join(B);
     [A, B].into_iter().for_each(|node| mesh.adopt(node));
-    mesh.nodes.get_mut(&B).unwrap().store.shared.limits.unarchived_bytes = 24_000;
+    mesh.nodes.get_mut(&B).unwrap().store.shared.env.limits.unarchived_bytes = 24_000;
     for _ in 0..KEYS / 2 {
         while mesh.deliver_one(B, A, false) {}
         assert!(mesh.deliver_one(A, B, true), "the copy has stopped");

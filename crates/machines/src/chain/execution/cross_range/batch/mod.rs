@@ -24,7 +24,7 @@ use crate::chain::execution::Executor;
 use crate::chain::execution::execute::{Admission, Blocked, Invocation, Operation, Status, require};
 use crate::chain::execution::groups::is_stale_coordinator;
 use crate::chain::execution::replies::ReplyKind;
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// A write takes no further items once it stores or applies this many bytes of intents.
 const MAX_WRITE_BYTES: usize = 256 << 10;
@@ -53,7 +53,7 @@ impl Executor {
         ctx: &mut Context,
     ) -> Result<Status, Blocked> {
         // While writes are paused, a prepare is refused at once. Transactions that have prepared may finish (guard T13).
-        let is_paused = kind == BatchKind::Prepare && ctx.shared.mesh.paused().is_some();
+        let is_paused = kind == BatchKind::Prepare && ctx.shared.env.mesh.paused().is_some();
         let writes = kind == BatchKind::Prepare && !is_paused;
         let invocation = Invocation { operation: Operation::Participant, writes, replica_reads: false, ..*invocation };
         let admission = self.admit(replication, &invocation, ctx)?;

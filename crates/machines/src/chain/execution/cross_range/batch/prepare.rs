@@ -16,7 +16,7 @@ use crate::chain::execution::cross_range::locks::HolderId;
 use crate::chain::execution::execute::{Admission, Invocation, Operation};
 use crate::chain::execution::memory::waits_for_memory;
 use crate::chain::execution::request::ReplyTo;
-use crate::chain::replication::Replication;
+use keyval_replication::Replication;
 
 /// Commands whose changes outgrow them by more than this are left to steps, which share a limit between all shards.
 const MAX_GROWTH_BYTES: usize = 16 << 20;
@@ -112,7 +112,7 @@ impl BatchRun<'_> {
             intent.store(id, log);
             self.executor.locks.add_intent(id, intent, ctx.instant());
         };
-        if self.replication.owes_seal() {
+        if self.replication.authority().owes_seal() {
             intent.divide().for_each(|share| store(&share));
         } else {
             store(&intent);

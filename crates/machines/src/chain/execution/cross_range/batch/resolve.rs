@@ -13,8 +13,8 @@ use smallvec::SmallVec;
 
 use super::BatchRun;
 use crate::chain::context::Context;
-use crate::chain::execution::cross_range::DECISION_LIFETIME;
 use crate::chain::execution::cross_range::locks::{HolderId, is_up};
+use crate::coordinator::DECISION_LIFETIME;
 
 /// Until when a store takes the coordinators of slow commits to be at work, and so keeps recovery away from them (guard T11).
 #[derive(Clone, Debug, Default)]
@@ -60,7 +60,7 @@ impl BatchRun<'_> {
             }
             Action::Renew => {
                 let now = ctx.instant();
-                let until = now + ctx.shared.mesh.timing().failure_timeout;
+                let until = now + ctx.shared.env.mesh.timing().failure_timeout;
                 *ctx.shared.commit_leases.entry(id, now, until) = until;
                 Verdict::Pending
             }
@@ -118,7 +118,8 @@ impl BatchRun<'_> {
     ) -> Result<Verdict, Verdict> {
         if self.has(range, Ledger::Decisions, id) {
             // A coordinator tells its client of the commit on this verdict, so like any write it needs the minimum number of replicas.
-            let is_safe = action != Action::Cancel || self.replication.has_min_replicas(ctx);
+            let is_safe =
+                action != Action::Cancel || self.replication.membership().has_min_replicas(&ctx.shared.env.mesh);
             return Ok(if is_safe { Verdict::Committed } else { Verdict::Pending });
         }
         if action == Action::Status && is_coordinator_at_work(id, ctx) {
@@ -150,6 +151,6 @@ impl BatchRun<'_> {
 /// Whether a coordinator is up and has a lease. The first question gives it one, because only a slow commit asks for a lease itself.
 fn is_coordinator_at_work(id: AttemptId, ctx: &mut Context) -> bool {
     let now = ctx.instant();
-    let first = now + ctx.shared.mesh.timing().failure_timeout;
+    let first = now + ctx.shared.env.mesh.timing().failure_timeout;
     is_up(id, ctx) && now < *ctx.shared.commit_leases.entry(id, now, first)
 }

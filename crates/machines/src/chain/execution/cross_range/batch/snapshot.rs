@@ -76,7 +76,7 @@ impl BatchRun<'_> {
         Txn::begin(&mut self.executor.ranges[range].keyspace, log, context).execute(call, &mut reply);
         let is_encoded = reply.take_value().is_none();
         let data = &self.executor.ranges[range];
-        let is_dirty = !self.replication.is_clean() && self.replication.is_dirty(key);
+        let is_dirty = !self.replication.is_clean() && self.replication.log().is_dirty(key);
         self.saw_dirty |= is_dirty && waits;
         let is_prepared = self.executor.locks.intents.has_locked(range, key) && !planted::is(Bug::IntentIgnored);
         let is_changing = is_dirty && !waits || is_prepared;

@@ -14,7 +14,7 @@ use super::claims::{ByAge, Claim, HolderId, Lock, Rank};
 use super::is_up;
 use super::lines::Lines;
 use crate::chain::context::Context;
-use crate::timers::Timers;
+use keyval_routing::timers::Timers;
 
 /// Locks are dropped this many failure timeouts after their lease has expired.
 const KEPT_TIMEOUTS: u32 = 3;
@@ -46,7 +46,7 @@ pub(super) struct Holders {
 /// has waited long gets just enough time for its coordinator to renew the locks. Otherwise each
 /// queued request of a dead coordinator would hold its key for a whole failure timeout.
 fn lease(since: Instant, ctx: &Context) -> Instant {
-    let timing = ctx.shared.mesh.timing();
+    let timing = ctx.shared.env.mesh.timing();
     (since + timing.failure_timeout).max(ctx.instant() + 3 * timing.heartbeat_interval())
 }
 
@@ -151,7 +151,7 @@ impl Holders {
     pub fn check_leases(&mut self, lines: &mut Lines, ctx: &Context) {
         let now = ctx.instant();
         while let Some((due, id)) = self.checks.first_due(now) {
-            let timing = ctx.shared.mesh.timing();
+            let timing = ctx.shared.env.mesh.timing();
             let lease_until = self.all[&id].lease_until;
             let lapses_at = lease_until + timing.failure_timeout;
             let dropped_at = lease_until + KEPT_TIMEOUTS * timing.failure_timeout;

@@ -76,7 +76,7 @@ impl Intent {
     }
 
     fn advances(&self, attempt: AttemptId, ctx: &Context) -> bool {
-        let chain = ctx.shared.mesh.dictionary().and_then(|it| it.chains.get(usize::from(self.parent?.0)));
+        let chain = ctx.shared.env.mesh.dictionary().and_then(|it| it.chains.get(usize::from(self.parent?.0)));
         let has_head = chain.and_then(|it| it.head()).is_some_and(|head| is_serving(head.node, head.incarnation, ctx));
         has_head && is_up(attempt, ctx) && ctx.instant() < self.since + MAX_AGE
     }

@@ -11,7 +11,7 @@ use keyval_types::Instant;
 
 use super::claims::{Access, ByAge, Conflict, HolderId, Lock, Rank};
 use crate::chain::execution::held::RequestNumber;
-use crate::timers::Timers;
+use keyval_routing::timers::Timers;
 
 /// Reads, writes and lock requests wait for different things, so each kind has a line of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -36,7 +36,7 @@ use crate::chain::context::Context;
 use crate::chain::execution::execute::Blocked;
 use crate::chain::execution::held::RequestNumber;
 use crate::chain::execution::request::QueueId;
-use crate::timers::Timers;
+use keyval_routing::timers::Timers;
 
 /// Keeps the checks of a blocked request apart even if `client.park` is 0.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
@@ -91,7 +91,7 @@ pub(in crate::chain::execution) enum LockEvent {
 
 /// Whether the dictionary lists this incarnation of a node, and neither as suspect nor as dead.
 fn is_serving(node: NodeId, incarnation: Incarnation, ctx: &Context) -> bool {
-    let member = ctx.shared.mesh.dictionary().and_then(|dictionary| dictionary.member(node));
+    let member = ctx.shared.env.mesh.dictionary().and_then(|dictionary| dictionary.member(node));
     member.is_some_and(|member| member.node.incarnation == incarnation && member.serves())
 }
 
