@@ -122,7 +122,7 @@ teeth: simulator ## Check that the simulator finds each planted bug: make teeth 
 
 # With the packages and features of `make test-long`, so that the two share their build.
 simulator:
-	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-machines --bin keyval --test offline
+	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-store --bin keyval --test offline
 
 up: ## Start a founder and two drones in containers
 	$(COMPOSE) -f $(COMPOSE_FILE) up -d --build

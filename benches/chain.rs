@@ -10,11 +10,11 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_control::heartbeat::{Adoption, Lease, Leases};
-use keyval_machines::Machine;
-use keyval_machines::store::{Config, Effect, Input, Store};
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_messages::request::RangeRequest;
+use keyval_store::Machine;
+use keyval_store::store::{Config, Effect, Input, Store};
 use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 
 const RANGES: u16 = 16;

@@ -296,7 +296,7 @@ fn add(model: &mut BTreeMap<u8, Vec<u8>>, key: u8, by: i64) -> Reply {
     // As in Redis, a plus sign or a leading zero is not allowed.
     let number = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
     match number.map(|number| number.checked_add(by)) {
-        None => keyval_commands::errors::not_an_integer(),
+        None => keyval_dispatch::errors::not_an_integer(),
         Some(None) => Reply::error("ERR increment or decrement would overflow"),
         Some(Some(sum)) => {
             model.insert(key, sum.to_string().into_bytes());

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_machines::router::GRACE;
 use keyval_messages::client::Reply;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
 use keyval_sim::world::RequestOutcome;
+use keyval_store::router::GRACE;
 use keyval_types::RangeId;
 use tokio::task::{JoinHandle, spawn_local};
 

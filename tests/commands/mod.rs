@@ -19,7 +19,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use keyval_commands::{Spec, Work, resolve};
+use keyval_dispatch::{Spec, Work, resolve};
 
 use speaker::{Script, Speaker};
 use valkey::Valkey;

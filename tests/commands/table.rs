@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval_commands::{Spec, TABLE};
+use keyval_dispatch::{Spec, TABLE};
 use keyval_messages::client::Reply;
 
 use super::speaker::{Speaker, shown};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_commands::connection::run;
-use keyval_commands::key_walk::{KeyWalk, Step};
-use keyval_commands::statistics::CommandStats;
-use keyval_commands::view::{ClientInfo, ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
-use keyval_commands::{Plan, Reach, admit, errors, plan};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
+use keyval_dispatch::connection::run;
+use keyval_dispatch::key_walk::{KeyWalk, WalkStep};
+use keyval_dispatch::statistics::CommandStats;
+use keyval_dispatch::view::{ClientInfo, ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
+use keyval_dispatch::{Plan, Reach, admit, errors, plan};
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::compression::{Compressor, Encoder, Goal};
@@ -158,10 +158,10 @@ impl World {
         let mut step = walk.begin(1);
         loop {
             step = match step {
-                Step::Send(requests) => {
+                WalkStep::Send(requests) => {
                     walk.advance(requests.iter().map(|request| self.execute_request(request)).collect())
                 }
-                Step::Reply(reply) => return reply,
+                WalkStep::Reply(reply) => return reply,
             };
         }
     }

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use keyval_commands::{Spec, TABLE};
+use keyval_dispatch::{Spec, TABLE};
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;

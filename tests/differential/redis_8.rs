@@ -78,7 +78,7 @@ fn acl_rules_name_and_permit_the_commands_as_in_redis() {
     for rules in by_name.into_iter().chain(by_category).chain(by_access) {
         let mut commands = vec![command(&format!("ACL SETUSER u reset {rules}"))];
         commands.extend(REDIS_ONLY.map(|name| {
-            let arity = keyval_commands::lookup(name.as_bytes()).expect("a command").arity.unsigned_abs();
+            let arity = keyval_dispatch::lookup(name.as_bytes()).expect("a command").arity.unsigned_abs();
             command(&format!("ACL DRYRUN u {name}{}", " 1".repeat(arity as usize - 1)))
         }));
         assert_eq!(ours.pipeline(&commands), redis.connection.pipeline(&commands), "{rules}");

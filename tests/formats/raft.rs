@@ -205,7 +205,7 @@ fn the_stored_peer_key_keeps_its_bytes_and_never_changes() {
 #[test]
 fn users_keep_their_bytes() {
     let rules = "on >p skip-sanitize-payload %R~a* &c db=0,3 +@read -get (~* &* +@all)".split(' ').map(str::as_bytes);
-    let user = User::default().with_rules(&rules.collect::<Vec<_>>(), &keyval_commands::acl::find_name).expect("valid");
+    let user = User::default().with_rules(&rules.collect::<Vec<_>>(), &keyval_dispatch::acl::find_name).expect("valid");
     let edits = variants!(UserEdit:
         Replace([("old".into(), User::default())].into()),
         Put("app".into(), user.clone()),

@@ -3,9 +3,9 @@
 use keyval_control::dictionary::Dictionary;
 use keyval_control::indexes::{IndexChange, IndexEdit};
 use keyval_control::log_entry;
-use keyval_machines::search::protocol::{KeyFilter, QueryText, ShardReply, ShardRequest, Task};
 use keyval_messages::node::{LogEntry, MeshOrder, Proposal};
 use keyval_search::{IndexStatistics, Loading, QueryKind, TermStatistics};
+use keyval_store::search::protocol::{KeyFilter, QueryText, ShardReply, ShardRequest, Task};
 use keyval_types::{Database, FeatureLevel};
 
 use super::golden::{Golden, case, wrap};

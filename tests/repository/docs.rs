@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use keyval_commands::{Spec, TABLE, Work};
 use keyval_control::operations::OVERRIDABLE;
 use keyval_control::ownership::CHANGEABLE;
+use keyval_dispatch::{Spec, TABLE, Work};
 use keyval_settings::{Key, Scope, keys};
 
 /// Everything after this line of a reference page is generated.

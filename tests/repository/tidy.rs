@@ -27,7 +27,7 @@ const PLAIN_DATA: &[&str] = &["crates/types", "src/messages"];
 const IMPURE: &[&str] = &["actix", "actix_rt", "tokio", "redb", "rustix", "socket2", "std::net", "std::fs"];
 
 /// The only pure files that may name actix: behind a feature, they mark the machines' inputs as actor messages.
-const ACTIX_MESSAGES: [&str; 2] = ["crates/control/src/mailbox.rs", "crates/machines/src/mailbox.rs"];
+const ACTIX_MESSAGES: [&str; 2] = ["crates/control/src/mailbox.rs", "crates/store/src/mailbox.rs"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -97,7 +97,7 @@ fn only_the_edges_use_the_legacy_encodings() {
         "src/exports",
         // The Raft log and the reply log keep entries in those forms.
         "crates/control/src/log_entry.rs",
-        "crates/machines/src/chain/replication/replies/mod.rs",
+        "crates/store/src/chain/replication/replies/mod.rs",
         // The response of an older node does not say its type.
         "src/actors/state/node/calls.rs",
         // The simulator's frames and outcomes are released types.
@@ -133,7 +133,7 @@ fn replication_imports_no_command() {
         "crate::store::Effect",
         "keyval_engine::keyspace",
     ];
-    let files = sources("crates/machines/src/chain/replication");
+    let files = sources("crates/store/src/chain/replication");
     assert!(!files.is_empty());
     let mut violations = Vec::new();
     for path in files {
@@ -213,7 +213,7 @@ fn every_ignored_test_names_the_suite_that_runs_it() {
         let folders: [(&str, &[&str]); 6] = [
             ("tests/cluster", &["slow: make test-long", "alone: make test-long", "upgrade: make test-long"]),
             ("tests/differential", &["slow: make test-long"]),
-            ("crates/machines/src", &["model: make test-long"]),
+            ("crates/store/src", &["model: make test-long"]),
             ("tests/deployment", &[]),
             ("crates/engine/src", &[]),
             ("src", &[]),

@@ -10,7 +10,7 @@ use super::compare;
 use super::contest::{case, contest_by};
 use super::load::protocol::{Codec, Op, Verb};
 use super::load::sequence::Sequence;
-use super::load::template::{Step, Template};
+use super::load::template::{Exchange, Template};
 use super::load::{Load, Measurement};
 use super::machine::Cores;
 use super::results::{Case, Results};
@@ -36,16 +36,16 @@ const INTEGER: &str = ":";
 const VALUE: &str = "$5\r\nvalue\r\n";
 const TEN: &str = "*10\r\n";
 
-const SET: Step<'_> = ("SET key:<n> value", OK);
-const HSET_SMALL: Step<'_> = ("HSET user:<n> name value", INTEGER);
-const HSET_LARGE: Step<'_> = ("HSET hash field:<n> value", INTEGER);
-const LPUSH: Step<'_> = ("LPUSH list value", INTEGER);
-const SADD: Step<'_> = ("SADD set member:<n>", INTEGER);
-const ZADD: Step<'_> = ("ZADD zset <m> member:<n>", INTEGER);
-const XADD: Step<'_> = ("XADD stream * field value", "$");
+const SET: Exchange<'_> = ("SET key:<n> value", OK);
+const HSET_SMALL: Exchange<'_> = ("HSET user:<n> name value", INTEGER);
+const HSET_LARGE: Exchange<'_> = ("HSET hash field:<n> value", INTEGER);
+const LPUSH: Exchange<'_> = ("LPUSH list value", INTEGER);
+const SADD: Exchange<'_> = ("SADD set member:<n>", INTEGER);
+const ZADD: Exchange<'_> = ("ZADD zset <m> member:<n>", INTEGER);
+const XADD: Exchange<'_> = ("XADD stream * field value", "$");
 
 /// Each command, and what it needs to exist.
-const COMMANDS: [(Step<'_>, Setup<'_>); 20] = [
+const COMMANDS: [(Exchange<'_>, Setup<'_>); 20] = [
     (SET, Setup::Itself),
     (("GET key:<n>", VALUE), Setup::PerKey(SET)),
     (("INCR counter:<n>", INTEGER), Setup::Itself),
@@ -69,7 +69,7 @@ const COMMANDS: [(Step<'_>, Setup<'_>); 20] = [
 ];
 
 /// One field in the middle of a document of 1 KB. Only the servers that have these commands take part.
-const JSON_COMMANDS: [Step<'_>; 2] = [("JSON.SET doc:<n> $.id \"<m>\"", OK), ("JSON.GET doc:<n> $.id", "$16\r\n")];
+const JSON_COMMANDS: [Exchange<'_>; 2] = [("JSON.SET doc:<n> $.id \"<m>\"", OK), ("JSON.GET doc:<n> $.id", "$16\r\n")];
 
 /// What runs before a case is measured.
 #[derive(Clone, Copy)]
@@ -77,9 +77,9 @@ enum Setup<'a> {
     /// The case itself, once for each key.
     Itself,
     /// This command, once for each key.
-    PerKey(Step<'a>),
+    PerKey(Exchange<'a>),
     /// This command, once for each measured command.
-    PerCommand(Step<'a>),
+    PerCommand(Exchange<'a>),
 }
 
 /// The servers and the size of the cases.
@@ -136,7 +136,7 @@ impl Bench<'_> {
         Ok(sha)
     }
 
-    fn measure(&self, name: &str, steps: &[Step<'_>], setup: Setup<'_>) -> Result<Option<Case>, String> {
+    fn measure(&self, name: &str, steps: &[Exchange<'_>], setup: Setup<'_>) -> Result<Option<Case>, String> {
         let case = Case { commands: Some(self.commands_per_round), ..case(PART, name, SHAPE) };
         if !self.stage.wants(&case.title()) {
             return Ok(None);
@@ -147,7 +147,7 @@ impl Bench<'_> {
         contest_by(self.stage, &names, self.stage.rounds, case, measure).map(Some)
     }
 
-    fn prepare(&self, steps: &[Step<'_>], setup: Setup<'_>) -> Result<(), String> {
+    fn prepare(&self, steps: &[Exchange<'_>], setup: Setup<'_>) -> Result<(), String> {
         let (steps, count) = match setup {
             Setup::Itself => (steps.to_vec(), self.keys),
             Setup::PerKey(step) => (vec![step], self.keys),
@@ -162,7 +162,7 @@ impl Bench<'_> {
         Sequence::Listed((0..self.commands_per_round).map(|_| Op { verb: Verb::Set, key: random.r#gen() }).collect())
     }
 
-    fn send(&self, peer: &Peer, steps: &[Step<'_>], sequence: Sequence) -> Result<Measurement, String> {
+    fn send(&self, peer: &Peer, steps: &[Exchange<'_>], sequence: Sequence) -> Result<Measurement, String> {
         let codec = Codec::Template(Template::new(steps, self.keys));
         let load = Load::at(peer, sequence, codec, SHAPE.0, SHAPE.1);
         self.stage.counted(&peer.cpu, || load.run_through(&peer.cpu, &self.cores))

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use super::machine::{self, Cores};
 use keyval_client::Client;
 use keyval_local::layout::fresh_name;
-use keyval_local::layout::{self, Node, NodeInfo};
+use keyval_local::layout::{self, NodeInfo, NodePlan};
 use keyval_local::nodes::{self, Running};
 use keyval_local::ready;
 use keyval_messages::client::Reply;
@@ -130,7 +130,7 @@ fn predates_shards(program: &Path) -> bool {
 
 /// A keyval mesh.
 pub(super) struct Mesh {
-    pub(super) nodes: Vec<Node>,
+    pub(super) nodes: Vec<NodePlan>,
     pub(super) described: Vec<NodeInfo>,
     copies: u8,
     running: KeyvalNodes,
@@ -169,7 +169,7 @@ impl Mesh {
     }
 
     /// Gives `all` nodes their ports, directories and settings.
-    pub(super) fn lay_out(folder: &Folder, all: u16, settings: &[(&str, &str)]) -> Result<Vec<Node>, String> {
+    pub(super) fn lay_out(folder: &Folder, all: u16, settings: &[(&str, &str)]) -> Result<Vec<NodePlan>, String> {
         let free = (0..100).map(|_| OsRng.gen_range(PORTS)).find(|port| layout::is_free(*port, all));
         let mut nodes = layout::lay_out(all, free.ok_or("cannot find free ports")?, &folder.path().join(fresh_name()))?;
         let own = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
@@ -180,7 +180,7 @@ impl Mesh {
     }
 
     /// Starts the `first` of these nodes.
-    pub(super) fn of_nodes(nodes: Vec<Node>, first: usize, copies: u8, cores: &Cores) -> Result<Self, String> {
+    pub(super) fn of_nodes(nodes: Vec<NodePlan>, first: usize, copies: u8, cores: &Cores) -> Result<Self, String> {
         let running = on(&cores.server, || nodes::start(&nodes[..first], Some(copies)))?;
         let mut mesh = Self { described: running.described(), nodes, copies, running: KeyvalNodes(Box::new(running)) };
         mesh.until_ready()?;

@@ -16,7 +16,7 @@ use super::fault::{Fault, NodeFault};
 use super::process::{Process, Undo};
 use super::proxy::Proxy;
 use keyval_client::{ConnectOptions, SlotMap, cluster_addresses};
-use keyval_local::layout::{self, Node, NodeInfo};
+use keyval_local::layout::{self, NodeInfo, NodePlan};
 use keyval_local::nodes::{self, Running};
 use keyval_local::ready;
 use keyval_local::stop::Stop;
@@ -52,7 +52,7 @@ enum Owner {
 
 /// A mesh that this tool has started.
 struct TemporaryMesh {
-    nodes: Vec<Node>,
+    nodes: Vec<NodePlan>,
     running: Running,
     copies: u8,
     proxy: Proxy,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use keyval_search::{Definition, Document, Error, FieldValue, KeyType};
 
 use crate::keyspace::{Collection, Element, Keyspace, Kind};
-use crate::values::json::{self, Node, Path, Search, Style, Type, Writer};
+use crate::values::json::{self, JsonNode, Path, Search, Style, Type, Writer};
 
 /// A larger hash is not searched for the next expiry of a field.
 const MAX_SEARCHED_FIELDS: usize = 4_096;
@@ -104,11 +104,11 @@ impl Document for StoredDocument<'_> {
     }
 }
 
-fn find<'d>(document: &'d json::Document<'d>, path: &[u8]) -> Vec<Node<'d>> {
+fn find<'d>(document: &'d json::Document<'d>, path: &[u8]) -> Vec<JsonNode<'d>> {
     Path::parse(path).and_then(|path| Search::new(document).find(&path)).unwrap_or_default()
 }
 
-fn value_of<'d>(document: &'d json::Document<'d>, node: Node<'d>, depth: usize) -> FieldValue<'d> {
+fn value_of<'d>(document: &'d json::Document<'d>, node: JsonNode<'d>, depth: usize) -> FieldValue<'d> {
     match node.kind() {
         Type::Null => FieldValue::Null,
         Type::Boolean => FieldValue::Boolean(node.is_true()),

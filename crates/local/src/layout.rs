@@ -19,7 +19,7 @@ const PEER: u16 = 10_000;
 
 /// The configuration of a node that is to be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct NodePlan {
     /// The node's name.
     pub name: String,
     /// Address of the client port.
@@ -73,7 +73,7 @@ pub struct NodeInfo {
 ///
 /// The first node founds the mesh. If the directory held a mesh before, it asks the others first, so that it rejoins them even
 /// if its own data was lost.
-pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<Node>, String> {
+pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<NodePlan>, String> {
     let last = u32::from(port) + u32::from(PEER) + u32::from(count) - 1;
     if last > u32::from(u16::MAX) {
         return Err(format!("--port {port} is too high: the last node's peer port would be {last}"));
@@ -89,7 +89,7 @@ pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<Node>, String> {
     let peer = |place: u16| address(port + PEER + place);
     let node = |place: u16| {
         let others = (0..count).filter(|other| *other != place).map(peer);
-        Node {
+        NodePlan {
             name: name(place),
             client: address(port + place),
             cluster: address(port + CLUSTER + place),
@@ -108,7 +108,7 @@ pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<Node>, String> {
 }
 
 /// Makes the nodes dial each other at these proxy addresses.
-pub fn route_through_proxies(nodes: &mut [Node], proxies: &[String]) {
+pub fn route_through_proxies(nodes: &mut [NodePlan], proxies: &[String]) {
     let called: BTreeMap<String, &String> = nodes.iter().map(|node| node.peer.clone()).zip(proxies).collect();
     for node in nodes {
         node.announced.clone_from(called[&node.peer]);

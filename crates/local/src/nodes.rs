@@ -8,11 +8,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::layout::{Node, NodeInfo};
+use super::layout::{NodeInfo, NodePlan};
 
 /// The running node processes. Dropping this kills them.
 pub struct Running {
-    children: Vec<(Node, Child)>,
+    children: Vec<(NodePlan, Child)>,
 }
 
 /// A node whose process has exited.
@@ -39,7 +39,7 @@ impl fmt::Display for Ended {
 }
 
 /// Starts all nodes. If one fails to start, those already started are killed.
-pub fn start(nodes: &[Node], copies: Option<u8>) -> Result<Running, String> {
+pub fn start(nodes: &[NodePlan], copies: Option<u8>) -> Result<Running, String> {
     let mut running = Running { children: Vec::new() };
     for node in nodes {
         match spawn(node, copies, nodes.len()) {
@@ -54,7 +54,7 @@ pub fn start(nodes: &[Node], copies: Option<u8>) -> Result<Running, String> {
 }
 
 /// Starts one of `count` nodes, which share the memory limit of this process's cgroup.
-fn spawn(node: &Node, copies: Option<u8>, count: usize) -> std::io::Result<Child> {
+fn spawn(node: &NodePlan, copies: Option<u8>, count: usize) -> std::io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(&node.log)?;
     Command::new(node.program.clone().map_or_else(std::env::current_exe, Ok)?)
         .args(arguments(node, copies))
@@ -69,7 +69,7 @@ fn spawn(node: &Node, copies: Option<u8>, count: usize) -> std::io::Result<Child
 }
 
 /// The command line of a node. Per-node settings are flags, because flags override the `KEYVAL__*` variables that all nodes inherit.
-pub fn arguments(node: &Node, copies: Option<u8>) -> Vec<String> {
+pub fn arguments(node: &NodePlan, copies: Option<u8>) -> Vec<String> {
     let mut settings = vec![
         ("node.name", node.name.clone()),
         ("node.data_dir", node.data_dir.display().to_string()),
@@ -94,13 +94,13 @@ pub fn arguments(node: &Node, copies: Option<u8>) -> Vec<String> {
 
 impl Running {
     /// Restarts the nodes that are not running, with the same directories and ports. Returns their names.
-    pub fn restart_stopped(&mut self, all: &[Node], copies: Option<u8>) -> Result<Vec<String>, String> {
-        let runs = |node: &&Node| self.children.iter().any(|(running, _)| running.name == node.name);
-        let ended: Vec<&Node> = all.iter().filter(|node| !runs(node)).collect();
+    pub fn restart_stopped(&mut self, all: &[NodePlan], copies: Option<u8>) -> Result<Vec<String>, String> {
+        let runs = |node: &&NodePlan| self.children.iter().any(|(running, _)| running.name == node.name);
+        let ended: Vec<&NodePlan> = all.iter().filter(|node| !runs(node)).collect();
         for node in &ended {
             // A restarted founder must rejoin the others instead of founding a new mesh.
             let others = all.iter().filter(|other| other.name != node.name).map(|other| other.announced.clone());
-            let again = Node { join: others.collect(), ..(*node).clone() };
+            let again = NodePlan { join: others.collect(), ..(*node).clone() };
             let child = spawn(&again, copies, all.len())
                 .map_err(|error| format!("{} cannot be started: {error}", node.name))?;
             self.children.push((again, child));
@@ -118,7 +118,7 @@ impl Running {
 
     /// Lists the running nodes, without their ids.
     pub fn described(&self) -> Vec<NodeInfo> {
-        let described = |(node, child): &(Node, Child)| NodeInfo {
+        let described = |(node, child): &(NodePlan, Child)| NodeInfo {
             name: node.name.clone(),
             id: String::new(),
             pid: child.id(),

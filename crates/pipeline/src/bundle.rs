@@ -4,18 +4,18 @@
 //! leave together, once none of them waits for replication any more.
 
 use bytes::Bytes;
-use keyval_commands::errors;
 use keyval_control::dictionary::Dictionary;
+use keyval_dispatch::errors;
 use keyval_engine::commands::signal::error_text;
 use keyval_engine::commands::{Call, ReplyWriter};
-use keyval_machines::direct::{Client, ClientOptions, DirectCall, Execution, Lookahead};
-use keyval_machines::exactly_once::Attempt;
-use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::batch::CommandBatch;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_messages::request::Outcome;
 use keyval_resp::{self as resp, Protocol};
+use keyval_store::direct::{Client, ClientOptions, DirectCall, Execution, Lookahead};
+use keyval_store::exactly_once::Attempt;
+use keyval_store::store::{PREFETCH_GROUP, Store};
 use keyval_types::{Database, NodeId, Now, RangeId, Stamp, Version};
 use smallvec::SmallVec;
 

@@ -3,8 +3,8 @@
 //! runs them (guard G28 in docs/internals/protocol.md).
 
 use keyval_faults::planted::{self, Bug};
-use keyval_machines::exactly_once::{Attempt, WriteId};
-use keyval_machines::router::raw::{RawCommands, RawLists};
+use keyval_store::exactly_once::{Attempt, WriteId};
+use keyval_store::router::raw::{RawCommands, RawLists};
 use keyval_types::{ShardId, Version};
 
 use crate::worker::WorkerState;

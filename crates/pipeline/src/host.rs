@@ -1,11 +1,11 @@
 //! What a pipeline needs to know of its connection, and what it reports for the statistics.
 
-use keyval_commands::statistics::{ReplyKind, reply_bytes};
 use keyval_control::dictionary::Dictionary;
+use keyval_dispatch::statistics::{ReplyKind, reply_bytes};
 use keyval_engine::commands::Call;
 use keyval_engine::commands::groups::Locator;
-use keyval_machines::direct::{DirectCall, DirectTransaction};
 use keyval_messages::client::Reply;
+use keyval_store::direct::{DirectCall, DirectTransaction};
 use keyval_types::RangeId;
 
 /// What the statistics need to know of a reply.

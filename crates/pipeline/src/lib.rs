@@ -24,7 +24,7 @@
 //!   ([`planning_dictionary`]).
 //!
 //! A driver passes each read to [`Pipeline::start`], and each reply to the matching `on_` method. After either it performs the
-//! [`Step`]s of [`Pipeline::next_step`], and then writes the replies of the [`Batch`].
+//! [`PipelineStep`]s of [`Pipeline::next_step`], and then writes the replies of the [`Batch`].
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -42,6 +42,6 @@ pub use batch::{Batch, Known};
 pub use bundle::{Bundle, Meter};
 pub use host::{Host, Observed, Summary};
 pub use order::Ordering;
-pub use pipeline::{Context, MAX_UNREAD_BYTES, Pipeline, Step, Turn};
+pub use pipeline::{Context, MAX_UNREAD_BYTES, Pipeline, PipelineStep, Turn};
 pub use shards::{Shards, planning_dictionary};
 pub use worker::WorkerState;

@@ -16,7 +16,7 @@
 //! cannot. So behind a script for a key group or a pinned database, only the commands for that range share its stage (guard K7).
 
 use bytes::Bytes;
-use keyval_commands::{lookup, precedence};
+use keyval_dispatch::{lookup, precedence};
 use keyval_engine::commands::Precedence;
 use keyval_faults::planted::{self, Bug};
 use keyval_types::{Address, RangeId, ShardId};

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keyval_commands::{Planning, errors};
+use keyval_dispatch::{Planning, errors};
 use keyval_engine::commands::DataCommand;
-use keyval_machines::direct::{ClientOptions, ParsedCommand};
-use keyval_machines::router::raw::RawCommands;
-use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_messages::request::{Outcome, RangeRequest};
+use keyval_store::direct::{ClientOptions, ParsedCommand};
+use keyval_store::router::raw::RawCommands;
+use keyval_store::store::{PREFETCH_GROUP, Store};
 use keyval_types::{Instant, Now};
 
 use crate::batch::Batch;
@@ -72,7 +72,7 @@ pub struct Context<'a, H> {
 
 /// What the driver must do for a pipeline.
 #[derive(Debug)]
-pub enum Step {
+pub enum PipelineStep {
     /// Name the session in these commands, and submit them to the router. They come back to
     /// [`Batch::answer_queued`].
     Queue(Box<RawCommands>),
@@ -164,7 +164,7 @@ impl Pipeline {
 
     /// What the driver must do next. None while the pipeline waits, or is done. `clock` is read only if the time matters.
     #[inline]
-    pub fn next_step(&mut self, clock: impl Fn() -> Instant, worker: &mut WorkerState) -> Option<Step> {
+    pub fn next_step(&mut self, clock: impl Fn() -> Instant, worker: &mut WorkerState) -> Option<PipelineStep> {
         self.writes.finish(worker, |lost| self.batch.resend(lost));
         if let Some(step) = self.batch.take_queued(self.writes.waiting > 0, clock) {
             return Some(step);
@@ -174,15 +174,15 @@ impl Pipeline {
         }
         self.writes.release(worker);
         if let Some(arguments) = self.batch.pop.take_unserved() {
-            return Some(Step::Block(arguments));
+            return Some(PipelineStep::Block(arguments));
         }
         match self.batch.take_requests() {
-            Some(requests) => Some(Step::Submit(requests)),
-            None => self.batch.take_pause().map(Step::Replan),
+            Some(requests) => Some(PipelineStep::Submit(requests)),
+            None => self.batch.take_pause().map(PipelineStep::Replan),
         }
     }
 
-    /// Repeats the command of a [`Step::Replan`]. It is the only unanswered one, so the planner should have the newest key groups.
+    /// Repeats the command of a [`PipelineStep::Replan`]. It is the only unanswered one, so the planner should have the newest key groups.
     pub fn replan(&mut self, planning: Planning<'_>, now: Instant, worker: &WorkerState) {
         self.batch.replan(planning, now, worker.config.park);
     }

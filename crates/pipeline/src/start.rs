@@ -12,13 +12,13 @@ use bytes::BytesMut;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::scripting::ScriptKind;
 use keyval_engine::commands::{Args, Call, Precedence, ReplyWriter};
-use keyval_machines::direct::{
-    Client, ClientOptions, DirectCall, DirectTransaction, Execution, Lookahead, ParsedCommand, TransactionLookahead,
-};
-use keyval_machines::exactly_once::{WriteId, needs_numbers};
-use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::client::Reply;
 use keyval_resp::{self as resp, Protocol};
+use keyval_store::direct::{
+    Client, ClientOptions, DirectCall, DirectTransaction, Execution, Lookahead, ParsedCommand, TransactionLookahead,
+};
+use keyval_store::exactly_once::{WriteId, needs_numbers};
+use keyval_store::store::{PREFETCH_GROUP, Store};
 use keyval_types::{FeatureLevel, RangeId};
 
 use crate::batch::{Batch, CHUNK_BYTES, Pop};

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use keyval_control::dictionary::Dictionary;
-use keyval_machines::direct::ClientOptions;
-use keyval_machines::exactly_once::{Numbers, Sender};
-use keyval_machines::router::raw::RawCommands;
-use keyval_machines::store::Config;
+use keyval_store::direct::ClientOptions;
+use keyval_store::exactly_once::{Numbers, Sender};
+use keyval_store::router::raw::RawCommands;
+use keyval_store::store::Config;
 use keyval_types::{Instant, ShardId};
 
 /// A worker keeps at most this many bytes of unused lists.

@@ -8,11 +8,11 @@ use std::thread;
 
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::compression::Loader;
-use keyval_machines::store;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::Change;
 use keyval_messages::status::{ArchiveCheck, ArchiveDamage};
 use keyval_storage::archive::{Archive, ArchiveError};
+use keyval_store::store;
 use keyval_types::{CompressionMode, Instant, RangeId};
 use rustix::process::nice;
 use tokio::sync::oneshot;

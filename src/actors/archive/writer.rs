@@ -9,11 +9,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use keyval_commands::statistics::LatencyEvent;
-use keyval_machines::store;
+use keyval_dispatch::statistics::LatencyEvent;
 use keyval_messages::archive::Record;
 use keyval_settings::ArchiveMode;
 use keyval_storage::archive::{Archive, ArchiveError};
+use keyval_store::store;
 use keyval_types::RangeId;
 use tokio::sync::oneshot;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use actix_rt::time::timeout;
-use keyval_commands::topology::Announcer;
-use keyval_commands::view::PortKind;
+use keyval_dispatch::topology::Announcer;
+use keyval_dispatch::view::PortKind;
 
 use crate::actors::state::client_signals::Signal;
 use crate::actors::state::node::Node;

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::time::{sleep, timeout};
-use keyval_commands::errors;
-use keyval_commands::view::PortKind;
 use keyval_control::workers::WorkerLoad;
+use keyval_dispatch::errors;
+use keyval_dispatch::view::PortKind;
 use keyval_messages::client::Reply;
 use keyval_resp::{self as resp, Protocol};
 use tokio::io::AsyncWriteExt;

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
-use keyval_commands::blocking::Interruption;
-use keyval_commands::client_control::Action;
-use keyval_commands::view::{ConnectionState, PortKind, View};
-use keyval_commands::{Spec, resolve};
+use keyval_dispatch::blocking::Interruption;
+use keyval_dispatch::client_control::Action;
+use keyval_dispatch::view::{ConnectionState, PortKind, View};
+use keyval_dispatch::{Spec, resolve};
 use keyval_messages::client::Reply;
 use keyval_messages::node::clients::{ActOnClients, ClientEffect, ClientPage, ClientsRequest, SelectClients};
 use keyval_messages::node::{Call, ServiceResponse};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
-use keyval_commands::sentinel::{Roles, pending_record, switch_message};
-use keyval_commands::server::ServerAction;
+use keyval_dispatch::sentinel::{Roles, pending_record, switch_message};
+use keyval_dispatch::server::ServerAction;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::Order;
 

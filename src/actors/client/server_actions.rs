@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use keyval_commands::server::ServerAction;
+use keyval_dispatch::server::ServerAction;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::Order;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use actix::{AsyncContext, Context, Handler};
 use keyval_control::heartbeat::{self, Effect, Input};
 use keyval_control::{election, ownership};
-use keyval_machines::{router, store};
 use keyval_messages::node::{ControlMessage, HealthProblem};
 use keyval_settings::ArchiveMode;
+use keyval_store::{router, store};
 use keyval_types::{Instant, NodeId, Timing, Version};
 
 use super::archive_outage::ArchiveOutage;

@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use actix::Recipient;
-use keyval_commands::statistics::LatencyEvent;
 use keyval_control::election::Input;
+use keyval_dispatch::statistics::LatencyEvent;
 use keyval_messages::election::JournalWrite;
 use keyval_storage::journal::{Journal, JournalError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

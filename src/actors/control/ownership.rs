@@ -11,11 +11,11 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context, Handler};
 use keyval_control::ownership::{self, Effect, Input, OrderError};
 use keyval_control::{election, heartbeat};
-use keyval_machines::store;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::ControlMessage;
 use keyval_messages::peer::PeerKey;
 use keyval_messages::status::Verification;
+use keyval_store::store;
 use keyval_types::RangeId;
 use tokio::sync::oneshot;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::actors::runtime::sync::lock;
-use keyval_commands::mesh::{self, MAX_REPORT_ENTRIES};
+use keyval_dispatch::mesh::{self, MAX_REPORT_ENTRIES};
 use keyval_messages::activity::KeyReport;
 use keyval_messages::client::Reply;
 use keyval_messages::monitoring::ReportRequest;

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use keyval_machines::store;
 use keyval_messages::node::ServiceResponse;
 use keyval_messages::ownership::Member;
 use keyval_messages::tasks::Task;
+use keyval_store::store;
 use keyval_types::{NodeId, Version};
 
 use crate::actors::archive::writer;

@@ -9,14 +9,14 @@ use std::time::Duration;
 use actix::prelude::SendError;
 use actix_rt::time::sleep;
 use bytes::Bytes;
-use keyval_machines::router::raw::RawInput;
-use keyval_machines::{router, store};
 use keyval_messages::batch::{BatchMessage, CommandBatch};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{NotApplied, Outcome, RelayMessage};
 use keyval_pipeline::Bundle;
+use keyval_store::router::raw::RawInput;
+use keyval_store::{router, store};
 use keyval_types::{Instant, NodeId, ShardId};
 
 use crate::actors::peer::connection::Remote;

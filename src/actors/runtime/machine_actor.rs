@@ -12,7 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use actix::{Actor, ActorFuture, AsyncContext, Context, Handler, Message, SpawnHandle, WrapFuture};
-use keyval_machines::Machine;
+use keyval_store::Machine;
 use keyval_types::{Instant, Now};
 use tokio::task::yield_now;
 

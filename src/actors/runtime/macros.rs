@@ -63,7 +63,7 @@ macro_rules! machine_accessors {
             &mut self.driver
         }
 
-        fn timer() -> <$machine as keyval_machines::Machine>::Input {
+        fn timer() -> <$machine as keyval_store::Machine>::Input {
             $timer
         }
     };

@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keyval_commands::keyspace_census::KeyCounts;
-use keyval_commands::statistics::{CommandId, CommandStats, Config, Histogram, LogEntry, LogKind};
+use keyval_dispatch::keyspace_census::KeyCounts;
+use keyval_dispatch::statistics::{CommandId, CommandStats, Config, Histogram, LogEntry, LogKind};
 use keyval_messages::activity::{Activity, HotKey, KeyName, LatencyBucket, RangeActivity, SlowCommand, escape};
 use keyval_messages::node::traces::TracedCommand;
 

@@ -5,7 +5,7 @@
 
 use actix::Recipient;
 use keyval_control::{heartbeat, ownership};
-use keyval_machines::{router, store};
+use keyval_store::{router, store};
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use keyval_machines::search::QueryMemory;
+use keyval_store::search::QueryMemory;
 
 use crate::actors::runtime::sync::lock;
 

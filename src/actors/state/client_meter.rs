@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use keyval_commands::client_list::ClientUsage;
+use keyval_dispatch::client_list::ClientUsage;
 
 /// Only the client's session writes it, so a counter needs no atomic addition.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use keyval_commands::client_control::PauseMode;
+use keyval_dispatch::client_control::PauseMode;
 use keyval_types::Instant;
 
 /// Until when `CLIENT PAUSE` holds writes, and until when all commands. Of overlapping pauses, the later end time wins.

@@ -6,8 +6,8 @@
 use std::sync::Mutex;
 
 use actix::{Message, Recipient};
-use keyval_commands::blocking::{Interruption, WaiterId};
-use keyval_commands::topology::Notice;
+use keyval_dispatch::blocking::{Interruption, WaiterId};
+use keyval_dispatch::topology::Notice;
 use keyval_messages::response::Response;
 
 use crate::actors::runtime::mailbox::deliver;

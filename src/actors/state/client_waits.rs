@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use keyval_commands::ClientTotals;
+use keyval_dispatch::ClientTotals;
 use keyval_types::Database;
 
 /// Why a client is blocked.

@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_commands::client_control::Action;
-use keyval_commands::client_list::{self, ClientUsage};
-use keyval_commands::connection::{self, CommandOutcome};
-use keyval_commands::statistics::error_code;
-use keyval_commands::view::{ClientInfo, ConnectionState, PortKind, View};
-use keyval_commands::{ClientTotals, Spec};
+use keyval_dispatch::client_control::Action;
+use keyval_dispatch::client_list::{self, ClientUsage};
+use keyval_dispatch::connection::{self, CommandOutcome};
+use keyval_dispatch::statistics::error_code;
+use keyval_dispatch::view::{ClientInfo, ConnectionState, PortKind, View};
+use keyval_dispatch::{ClientTotals, Spec};
 use keyval_messages::client::Reply;
 use keyval_types::{Instant, NodeId};
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_control::indexes::StoredIndex;
-use keyval_machines::search::Reservation;
-use keyval_machines::search::protocol::QueryText;
 use keyval_search::limits::MAX_CURSORS;
 use keyval_search::{Query, Rows, TermStatistics};
+use keyval_store::search::Reservation;
+use keyval_store::search::protocol::QueryText;
 use keyval_types::{Database, Instant};
 
 /// A query, with all that is needed to run it or to load its rows.

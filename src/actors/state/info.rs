@@ -6,10 +6,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{LazyLock, OnceLock};
 
-use keyval_commands::connection::Need;
-use keyval_commands::statistics::LogKind;
-use keyval_commands::view::NodeStats;
 use keyval_control::availability::commander_lease_expired;
+use keyval_dispatch::connection::Need;
+use keyval_dispatch::statistics::LogKind;
+use keyval_dispatch::view::NodeStats;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity::command_stats;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use keyval_machines::large_transfers::{LARGE_TRANSFER_BYTES, LargeTransfers};
+use keyval_store::large_transfers::{LARGE_TRANSFER_BYTES, LargeTransfers};
 use keyval_types::{Instant, NodeId};
 use tokio::sync::Notify;
 

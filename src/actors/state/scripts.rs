@@ -6,10 +6,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use keyval_commands::scripting::EvalCache;
+use keyval_dispatch::scripting::EvalCache;
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_engine::commands::scripting::Publishers;
-use keyval_machines::scripts::LongScripts;
+use keyval_store::scripts::LongScripts;
 use tokio::sync::{Notify, Semaphore};
 
 pub use self::server::ScriptServer;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::indexes::StoredIndex;
 use keyval_engine::documents::parse_definition;
-use keyval_machines::search::ShardLayout;
 use keyval_search::{Definition, Error};
+use keyval_store::search::ShardLayout;
 use keyval_types::Database;
 
 use crate::actors::runtime::sync::lock;

@@ -11,7 +11,7 @@ use keyval_settings::TlsMode;
 use keyval_types::{FeatureLevel, NodeId};
 
 use crate::actors::state::node::Node;
-use crate::actors::state::secrets::Progress;
+use crate::actors::state::secrets::RotationStage;
 use crate::actors::state::tls::Tls;
 
 /// Status warns this long before a certificate expires, or in the last fifth of its life if that is shorter.
@@ -90,12 +90,12 @@ fn secret_rotation(node: &Node) -> Option<Problem> {
     let with_own = |ids: &[NodeId]| names(&[&[node.me.id][..], ids].concat());
     let progress = node.secret_rotation()?;
     Some(match progress {
-        Progress::NextMissing(peers) => note(
+        RotationStage::NextMissing(peers) => note(
             WAITING,
             format!("not known to accept this node's mesh.next_secret: {}", names(&peers)),
             "give every node the same mesh.next_secret; start or drop the nodes that are down",
         ),
-        Progress::NextAccepted(peers) => note(
+        RotationStage::NextAccepted(peers) => note(
             "secret-next-accepted",
             format!("every node accepts mesh.next_secret; still using the old secret: {}", with_own(&peers)),
             if node.settings.mesh.secret.is_set() {
@@ -104,12 +104,12 @@ fn secret_rotation(node: &Node) -> Option<Problem> {
                 "on each node, move mesh.next_secret to mesh.secret, and set mesh.secret_optional = true"
             },
         ),
-        Progress::PreviousInUse(peers) => note(
+        RotationStage::PreviousInUse(peers) => note(
             WAITING,
             format!("not known to use this node's mesh.secret: {}", names(&peers)),
             "give every node the new mesh.secret before you remove the old one; start or drop the nodes that are down",
         ),
-        Progress::PreviousUnused(peers) => note(
+        RotationStage::PreviousUnused(peers) => note(
             "secret-previous-unused",
             format!("every node uses the new mesh.secret; still accepting the old one: {}", with_own(&peers)),
             if node.settings.mesh_secret_optional {
@@ -118,7 +118,7 @@ fn secret_rotation(node: &Node) -> Option<Problem> {
                 "remove mesh.previous_secret on each node"
             },
         ),
-        Progress::Elsewhere(peers) => note(
+        RotationStage::Elsewhere(peers) => note(
             WAITING,
             format!("accepting more mesh secrets than this node: {}", names(&peers)),
             "take the current step of the rotation on every node; the status of those nodes names it",

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use keyval_commands::sentinel::basis;
 use keyval_control::election::Published;
+use keyval_dispatch::sentinel::basis;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::actors::runtime::sync::lock;

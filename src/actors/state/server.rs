@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyval_commands::view::NodeStats;
+use keyval_dispatch::view::NodeStats;
 use keyval_messages::config::RuntimeConfig;
 use keyval_settings::Settings;
 use keyval_types::{Instant, Now};

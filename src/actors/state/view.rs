@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_commands::cluster::has_single_head;
-use keyval_commands::connection::{self, CommandOutcome, Need};
-use keyval_commands::view::{ConnectionState, Identity, NodeStats, PortKind, View};
-use keyval_commands::{Spec, info_with_size, sentinel};
 use keyval_control::compatibility::Compatibility;
 use keyval_control::election::Published;
 use keyval_control::spread::Spread;
+use keyval_dispatch::cluster::has_single_head;
+use keyval_dispatch::connection::{self, CommandOutcome, Need};
+use keyval_dispatch::view::{ConnectionState, Identity, NodeStats, PortKind, View};
+use keyval_dispatch::{Spec, info_with_size, sentinel};
 use keyval_settings::Settings;
 use keyval_types::NodeId;
 

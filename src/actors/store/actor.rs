@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler, Message};
-use keyval_machines::store::{self, Effect, Input};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::request::RangeRequest;
+use keyval_store::store::{self, Effect, Input};
 use keyval_types::{Incarnation, NodeId};
 
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, Pause};

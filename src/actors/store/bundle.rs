@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use actix::Message;
 use keyval_engine::commands::Call;
-use keyval_machines::direct::{DirectCall, Execution};
-use keyval_machines::router::raw::RawInput;
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::BatchReplies;
 use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{Bundle, Meter};
+use keyval_store::direct::{DirectCall, Execution};
+use keyval_store::router::raw::RawInput;
 use keyval_types::{Instant, Now};
 use keyval_wire::frame::DATA_LIMIT;
 

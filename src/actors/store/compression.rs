@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use actix_rt::task::{spawn_blocking, yield_now};
 use actix_rt::time::sleep;
-use keyval_machines::store::Store;
-use keyval_machines::store::compression::{self, Training};
+use keyval_store::store::Store;
+use keyval_store::store::compression::{self, Training};
 
 use crate::actors::store::worker::Worker;
 

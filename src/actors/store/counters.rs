@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::search::index_usage;
-use keyval_machines::store::{RemovedKeys, Store, TransferCounters, compression};
 use keyval_os::allocator::anonymous_resident_bytes;
+use keyval_store::search::index_usage;
+use keyval_store::store::{RemovedKeys, Store, TransferCounters, compression};
 use keyval_types::{Database, Instant, RangeId};
 
 use crate::actors::store::worker::Worker;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::{RecordKey, readers};
-use keyval_machines::inspection::{flushed, take_flush_counts, trim_flushed};
 use keyval_messages::client::Reply;
 use keyval_messages::flushes::{FlushList, KeptFlush, MARK_BYTES};
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_messages::node::report::KeptFlushes;
+use keyval_store::inspection::{flushed, take_flush_counts, trim_flushed};
 use keyval_types::{RangeId, Stamp};
 
 use crate::actors::runtime::sync::lock;
@@ -77,10 +77,10 @@ impl Worker {
         self.node.flushes.trim(self.node.now().wall_ms, keep);
         let room = usize::try_from(room).unwrap_or(usize::MAX);
         let mut store = self.store();
-        let earlier_deadline = keyval_machines::Machine::deadline(&*store);
+        let earlier_deadline = keyval_store::Machine::deadline(&*store);
         let bytes = trim_flushed(&mut store, self.node.now().instant, keep, room);
         self.node.stats[self.number].flushed_bytes.store(bytes as u64, Ordering::Relaxed);
-        if keyval_machines::Machine::deadline(&*store) != earlier_deadline {
+        if keyval_store::Machine::deadline(&*store) != earlier_deadline {
             self.settle_soon();
         }
     }
@@ -97,7 +97,7 @@ impl Worker {
 
     fn read_flushed(&self, range: RangeId, id: u64, after: Option<&RecordKey>) -> Option<FollowReply> {
         let records = flushed(&self.store()).keyspace(range, id)?.records(after, PAGE_BYTES);
-        keyval_machines::store::compression::finish_reads(&mut self.store());
+        keyval_store::store::compression::finish_reads(&mut self.store());
         let last = records.last_key().filter(|_| !records.is_last);
         let in_elements = last.as_ref().is_some_and(|last| last.is_element);
         let place = FollowPosition { applied: Stamp::default(), after: last.map(|last| last.key), in_elements };

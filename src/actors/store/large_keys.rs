@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_commands::mesh::MAX_REPORT_ENTRIES;
+use keyval_dispatch::mesh::MAX_REPORT_ENTRIES;
 use keyval_engine::keyspace::{Entry, Keyspace};
 use keyval_engine::values::StoredValue;
 use keyval_messages::activity::{KeyName, LargeKey};

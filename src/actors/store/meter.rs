@@ -2,10 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 
-use keyval_commands::statistics::{CommandId, max_cheap_arguments, monitor_line};
+use keyval_dispatch::statistics::{CommandId, max_cheap_arguments, monitor_line};
 use keyval_engine::commands::CommandSpec;
 use keyval_engine::commands::tally::{Observation, Tally};
-use keyval_machines::store::Store;
+use keyval_store::store::Store;
 use keyval_types::Database;
 use rustc_hash::FxHashMap;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use keyval_engine::commands::scripting::THREAD_STACK_BYTES;
-use keyval_machines::large_transfers::LARGE_TRANSFER_BYTES;
-use keyval_machines::store::{Input, ScriptJob};
+use keyval_store::large_transfers::LARGE_TRANSFER_BYTES;
+use keyval_store::store::{Input, ScriptJob};
 use tokio::sync::oneshot;
 
 use crate::actors::runtime::mailbox::deliver;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use actix_rt::time::sleep;
 use keyval_control::compatibility::effective_config;
-use keyval_machines::store::upkeep::{self, Defragmentation};
 use keyval_os::allocator::with_compact_allocations;
+use keyval_store::store::upkeep::{self, Defragmentation};
 
 use crate::actors::store::worker::Worker;
 

@@ -7,12 +7,12 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use actix::Recipient;
-use keyval_commands::errors;
-use keyval_machines::router::raw::RawCommands;
-use keyval_machines::store::Outcomes;
+use keyval_dispatch::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{Outcome, RelayMessage, WaiterId};
+use keyval_store::router::raw::RawCommands;
+use keyval_store::store::Outcomes;
 use keyval_types::NodeId;
 use keyval_wire::frame::DATA_LIMIT;
 use rustc_hash::FxHashMap;

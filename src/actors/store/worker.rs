@@ -14,13 +14,13 @@ use std::sync::atomic::Ordering;
 
 use keyval_control::dictionary::Dictionary;
 use keyval_control::{heartbeat, ownership};
-use keyval_machines::router::raw::{RawCommands, RawInput};
-use keyval_machines::store::{Config, Effect, Input, PREFETCH_GROUP, Store, compression};
-use keyval_machines::{Machine, router};
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::node::NodeMessage;
 use keyval_pipeline::WorkerState;
+use keyval_store::router::raw::{RawCommands, RawInput};
+use keyval_store::store::{Config, Effect, Input, PREFETCH_GROUP, Store, compression};
+use keyval_store::{Machine, router};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 use crate::actors::archive::reader;
@@ -123,12 +123,12 @@ impl Worker {
     /// Creates a worker around its store state machine, and registers it on the current thread.
     pub fn create(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
         store.allow_script_jobs(script_clock);
-        keyval_machines::scripts::configure_store(&mut store, node.script_limits(), node.scripts.long_scripts.clone());
-        keyval_machines::scripts::set_server(&mut store, ScriptServer::for_store(node));
-        keyval_machines::search::set_query_memory(&mut store, node.clients.buffers.queries.clone());
+        keyval_store::scripts::configure_store(&mut store, node.script_limits(), node.scripts.long_scripts.clone());
+        keyval_store::scripts::set_server(&mut store, ScriptServer::for_store(node));
+        keyval_store::search::set_query_memory(&mut store, node.clients.buffers.queries.clone());
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
-        keyval_machines::store::upkeep::set_container_limit(&mut store, node.settings.container_share());
+        keyval_store::store::upkeep::set_container_limit(&mut store, node.settings.container_share());
         super::compression::apply_test_variable(&mut store);
         let config = store_config(node, number);
         let worker = Rc::new(Self {
@@ -487,7 +487,7 @@ impl Worker {
     pub(super) fn configure_limits(&self, dictionary: &Dictionary) {
         let settings = &self.node.settings;
         let limits = settings.limits_in(dictionary);
-        keyval_machines::store::set_own_limits(&mut self.store(), limits);
+        keyval_store::store::set_own_limits(&mut self.store(), limits);
         compression::configure(&mut self.store(), settings.compression(), settings.client.memory_limit);
         self.pipelines.borrow_mut().set_park(limits.park);
     }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use actix::{Actor, Addr, AsyncContext, Message, Recipient};
 use keyval_control::election;
-use keyval_machines::store;
 use keyval_messages::election::Recovered;
 use keyval_settings::{ArchiveMode, Buffers};
 use keyval_storage::archive::Archive;
 use keyval_storage::journal::Journal;
+use keyval_store::store;
 
 use super::{Listeners, backups};
 use crate::actors::archive::{monitor, reader, writer};

@@ -1,7 +1,7 @@
 //! Walks the command table, and shows that a restricted user is refused on every route that a command can take.
 
 use bytes::Bytes;
-use keyval_commands::{Flags, Spec, TABLE, Work, keys};
+use keyval_dispatch::{Flags, Spec, TABLE, Work, keys};
 use keyval_types::RangeId;
 
 use super::{PATIENCE, call, connect, expect, log_in, mesh_of, show};

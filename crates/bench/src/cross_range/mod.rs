@@ -19,7 +19,7 @@ use super::servers::{self, Folder, Mesh, Peer};
 use super::setups::{WAITING, wait_until_idle, with_replica};
 use super::stage::Stage;
 use delay::DelayProxy;
-use keyval_local::layout::{self, Node};
+use keyval_local::layout::{self, NodePlan};
 use workloads::{KEYS, VALUE_BYTES, Workload};
 
 /// The name of this part in results files.
@@ -88,7 +88,7 @@ impl<'a> Bench<'a> {
             return Ok(());
         }
         let mut nodes = self.lay_out(&[])?;
-        let open = |node: &Node| servers::on(&self.cores.client, || DelayProxy::open(&node.peer, DELAY));
+        let open = |node: &NodePlan| servers::on(&self.cores.client, || DelayProxy::open(&node.peer, DELAY));
         let proxies = nodes.iter().map(open).collect::<Result<Vec<_>, _>>()?;
         layout::route_through_proxies(&mut nodes, &proxies.iter().map(DelayProxy::address).collect::<Vec<_>>());
         let mesh = self.start(nodes)?;
@@ -105,13 +105,13 @@ impl<'a> Bench<'a> {
         workloads.into_iter().map(with_case).filter(|(_, case)| self.stage.wants(&case.title())).collect()
     }
 
-    pub(super) fn lay_out(&self, settings: &[(&str, &str)]) -> Result<Vec<Node>, String> {
+    pub(super) fn lay_out(&self, settings: &[(&str, &str)]) -> Result<Vec<NodePlan>, String> {
         // A learned key group would put the keys of a load into one range.
         let common = [("node.workers", "1"), ("archive.mode", "behind"), ("groups.auto", "false")];
         Mesh::lay_out(&self.folder, 3, &[&common[..], settings].concat())
     }
 
-    pub(super) fn start(&self, nodes: Vec<Node>) -> Result<Peer, String> {
+    pub(super) fn start(&self, nodes: Vec<NodePlan>) -> Result<Peer, String> {
         self.stage.progress("starting three nodes")?;
         Mesh::of_nodes(nodes, 3, 2, &self.cores).map(servers::by_client_port)
     }

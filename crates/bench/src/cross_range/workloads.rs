@@ -2,7 +2,7 @@
 
 use crate::load::protocol::Verb;
 use crate::load::sequence::Sequence;
-use crate::load::template::{Step, Template};
+use crate::load::template::{Exchange, Template};
 
 /// How many values each number in a key takes.
 pub(crate) const KEYS: u32 = 10_000;
@@ -40,7 +40,7 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    fn new(name: &'static str, steps: &[Step<'static>]) -> Self {
+    fn new(name: &'static str, steps: &[Exchange<'static>]) -> Self {
         let steps = steps.iter().map(|(line, reply)| ((*line).to_owned(), *reply)).collect();
         Self { name, clients: CLIENTS, pipeline: 1, script: None, steps, setup: None, needs_new_keys: false }
     }
@@ -48,7 +48,7 @@ impl Workload {
     pub(crate) fn template(&self, sha: &str, round: usize) -> Template {
         let fill = |line: &str| with_values(line).replace("<sha>", sha).replace("<round>", &round.to_string());
         let lines: Vec<(String, &str)> = self.steps.iter().map(|(line, reply)| (fill(line), *reply)).collect();
-        let steps: Vec<Step<'_>> = lines.iter().map(|(line, reply)| (line.as_str(), *reply)).collect();
+        let steps: Vec<Exchange<'_>> = lines.iter().map(|(line, reply)| (line.as_str(), *reply)).collect();
         Template::new(&steps, if self.needs_new_keys { u32::MAX } else { KEYS })
     }
 

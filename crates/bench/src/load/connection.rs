@@ -18,7 +18,7 @@ pub(super) struct Connection {
     replies_read: usize,
     /// When the current batch was sent.
     pub(super) sent_at: Instant,
-    /// Commands that got an error reply. [`Progress`] leaves them out.
+    /// Commands that got an error reply. [`BatchState`] leaves them out.
     pub(super) errors: u64,
     output: Vec<u8>,
     written: usize,
@@ -27,7 +27,7 @@ pub(super) struct Connection {
 }
 
 /// The state of a batch after a read.
-pub(super) enum Progress {
+pub(super) enum BatchState {
     /// This many replies arrived, and more are expected.
     Some(usize),
     /// This many replies arrived, which completes the batch.
@@ -88,7 +88,7 @@ impl Connection {
         sequence: &Sequence,
         codec: &Codec,
         shared: &mut [u8],
-    ) -> Result<Progress, String> {
+    ) -> Result<BatchState, String> {
         let mut count = 0;
         loop {
             let kept = self.rest.len();
@@ -100,7 +100,7 @@ impl Connection {
             let read = match self.stream.read(&mut shared[kept..]) {
                 Ok(0) => return Err("the server closed a connection".to_owned()),
                 Ok(read) => read,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Progress::Some(count)),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(BatchState::Some(count)),
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(format!("a connection broke: {error}")),
             };
@@ -109,14 +109,14 @@ impl Connection {
             self.rest.extend_from_slice(&shared[taken..kept + read]);
             if self.outstanding.is_empty() {
                 return if self.rest.is_empty() {
-                    Ok(Progress::All(count))
+                    Ok(BatchState::All(count))
                 } else {
                     Err("received more replies than requests".into())
                 };
             }
             // A read that did not fill the buffer has drained the socket.
             if read < room {
-                return Ok(Progress::Some(count));
+                return Ok(BatchState::Some(count));
             }
         }
     }

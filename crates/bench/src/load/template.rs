@@ -11,7 +11,7 @@ use super::protocol::{key_name, unexpected};
 const DIGITS: usize = 12;
 
 /// A command with its arguments separated by spaces, and the beginning of its reply.
-pub(crate) type Step<'a> = (&'a str, &'a str);
+pub(crate) type Exchange<'a> = (&'a str, &'a str);
 
 /// One or more commands that are sent together and counted as one.
 #[derive(Clone, Debug)]
@@ -27,11 +27,12 @@ pub(crate) struct Template {
 
 impl Template {
     /// A template in which the key `k` of an operation means `n = k % limit` and `m = k / limit % limit`.
-    pub(crate) fn new(steps: &[Step<'_>], limit: u32) -> Self {
+    pub(crate) fn new(steps: &[Exchange<'_>], limit: u32) -> Self {
         // Markers as wide as the numbers, so that the encoded lengths are right.
         let (n, m) = ("\x01".repeat(DIGITS), "\x02".repeat(DIGITS));
-        let encode =
-            |(line, _): &Step<'_>| command(&line.replace("<n>", &n).replace("<m>", &m).split(' ').collect::<Vec<_>>());
+        let encode = |(line, _): &Exchange<'_>| {
+            command(&line.replace("<n>", &n).replace("<m>", &m).split(' ').collect::<Vec<_>>())
+        };
         let request: Vec<u8> = steps.iter().flat_map(encode).collect();
         Self {
             n_offsets: memchr::memmem::find_iter(&request, &n).collect(),

@@ -8,7 +8,7 @@ use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::fd::OwnedFd;
 use rustix::time::Timespec;
 
-use super::connection::{Connection, Progress};
+use super::connection::{BatchState, Connection};
 use super::{Load, MEASURED, OVER, Phase, Probe};
 
 /// The size of a thread's read buffer, which holds a batch of the largest replies.
@@ -144,8 +144,8 @@ impl<'a> Thread<'a> {
             return Ok(());
         }
         let (count, done) = match connection.receive(sequence, &self.load.codec, &mut self.shared)? {
-            Progress::Some(count) => (count, false),
-            Progress::All(count) => (count, true),
+            BatchState::Some(count) => (count, false),
+            BatchState::All(count) => (count, true),
         };
         self.part.errors += std::mem::take(&mut connection.errors);
         self.part.all_commands += count as u64;
@@ -197,7 +197,7 @@ impl<'a> Thread<'a> {
 
     fn read_probe(&mut self, phase: &Phase) -> Result<(), String> {
         let Some(probing) = &mut self.probing else { return Ok(()) };
-        if let Progress::All(1..) =
+        if let BatchState::All(1..) =
             probing.connection.receive(&probing.probe.sequence, &probing.probe.codec, &mut self.shared)?
         {
             probing.asked = false;

@@ -11,7 +11,7 @@ use super::compare;
 use super::contest::{case, contest_by};
 use super::load::protocol::{Codec, Op, Verb};
 use super::load::sequence::Sequence;
-use super::load::template::{Step, Template};
+use super::load::template::{Exchange, Template};
 use super::load::{Load, Measurement};
 use super::results::{Case, Results};
 use super::servers::{self, Folder, Peer};
@@ -44,7 +44,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     peers.extend(others.into_iter().filter(has_created));
 
     let documents: u32 = if stage.quick { 1_000 } else { 20_000 };
-    let send = |peer: &Peer, step: Step<'_>, sequence: Sequence| -> Result<Measurement, String> {
+    let send = |peer: &Peer, step: Exchange<'_>, sequence: Sequence| -> Result<Measurement, String> {
         let load = Load::at(peer, sequence, Codec::Template(Template::new(&[step], documents)), 1, CONNECTIONS);
         stage.counted(&peer.cpu, || load.run_through(&peer.cpu, &cores))
     };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raft::{ProgressState, SnapshotStatus};
 
-use super::membership::{self, NodeStatus, Step, View};
+use super::membership::{self, MembershipStep, NodeStatus, View};
 use super::read_index::ReadIndexRounds;
 use super::{Effect, Election, Proposed, convert};
 use keyval_faults::planted::{self, Bug};
@@ -406,8 +406,8 @@ impl Election {
             now.since(leader_state.stopping_since) >= timing.failure_timeout * STOP_SETTLING_TIMEOUTS;
         match membership::plan(&View { me: self.me(), seats, max_voters, nodes: &nodes, have_stops_settled }) {
             None => {}
-            Some(Step::Change(change)) => self.propose_membership_change(&change),
-            Some(Step::HandOver) => {
+            Some(MembershipStep::Change(change)) => self.propose_membership_change(&change),
+            Some(MembershipStep::HandOver) => {
                 if let Ok(to) = self.successor(now, timing, None) {
                     let text = format!("this node is being removed from the voters; handing over to {}", self.name(to));
                     self.note(EventKind::Noticed, Some(self.me()), text, effects);

@@ -57,7 +57,7 @@ pub(super) struct NodeStatus {
 
 /// The commander's next step towards the planned membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum MembershipStep {
     /// Propose this change of voters and learners.
     Change(MembershipChange),
     /// The commander itself is leaving, so it must transfer leadership first.
@@ -77,12 +77,12 @@ pub(super) struct View<'a> {
 }
 
 /// Returns the commander's next change to the Raft membership, or `None` if it needs none.
-pub(super) fn plan(view: &View<'_>) -> Option<Step> {
+pub(super) fn plan(view: &View<'_>) -> Option<MembershipStep> {
     if !view.seats.outgoing.is_empty() {
-        return Some(Step::Change(MembershipChange::default()));
+        return Some(MembershipStep::Change(MembershipChange::default()));
     }
     if view.must_hand_over() && view.successor().is_some() {
-        return Some(Step::HandOver);
+        return Some(MembershipStep::HandOver);
     }
     let change = view
         .demote_leaving_voter()
@@ -95,7 +95,7 @@ pub(super) fn plan(view: &View<'_>) -> Option<Step> {
         .or_else(|| view.promote())
         .or_else(|| view.demote())
         .or_else(|| view.shrink());
-    change.map(Step::Change)
+    change.map(MembershipStep::Change)
 }
 
 impl View<'_> {
@@ -332,7 +332,7 @@ mod tests {
     /// Plans for commander 1. `nodes` has one letter per node, in the order of ids: `l` live and caught up, `b` behind, `u` just became
     /// unresponsive, `s` silent, `d` dead, `w` live witness, `g` leaving, `q` leaving and silent, `p` draining, `v` live and chosen to vote by
     /// an operator, `x` off the roster, `t` stopping, `e` stopping and silent.
-    fn next(voters: &[u64], learners: &[u64], nodes: &str, max_voters: usize) -> Option<Step> {
+    fn next(voters: &[u64], learners: &[u64], nodes: &str, max_voters: usize) -> Option<MembershipStep> {
         let seats = Membership { voters: ids(voters), learners: ids(learners), ..Membership::default() };
         let status = |letter| NodeStatus {
             on_roster: letter != 'x',
@@ -357,10 +357,10 @@ mod tests {
         Some((ids(voters), ids(learners), ids(gone)))
     }
 
-    fn changed(step: Option<Step>) -> Option<(Vec<NodeId>, Vec<NodeId>, Vec<NodeId>)> {
+    fn changed(step: Option<MembershipStep>) -> Option<(Vec<NodeId>, Vec<NodeId>, Vec<NodeId>)> {
         match step? {
-            Step::Change(change) => Some((change.voters, change.learners, change.gone)),
-            Step::HandOver => panic!("hands over"),
+            MembershipStep::Change(change) => Some((change.voters, change.learners, change.gone)),
+            MembershipStep::HandOver => panic!("hands over"),
         }
     }
 
@@ -428,7 +428,7 @@ mod tests {
                 std::iter::once('l').chain((0..5).map(|at| letters[code / 7usize.pow(at) % 7])).collect();
             for voters in [&[1u64][..], &[1, 2], &[1, 2, 3], &[1, 2, 3, 4], &[1, 2, 3, 4, 5]] {
                 let learners: Vec<u64> = (1..=6).filter(|node| !voters.contains(node)).collect();
-                let Some(Step::Change(step)) = next(voters, &learners, &nodes, 5) else { continue };
+                let Some(MembershipStep::Change(step)) = next(voters, &learners, &nodes, 5) else { continue };
                 let mut voters_after: Vec<NodeId> = ids(voters);
                 voters_after.retain(|node| !step.learners.contains(node) && !step.gone.contains(node));
                 voters_after.extend(&step.voters);
@@ -471,12 +471,12 @@ mod tests {
     fn a_draining_voter_keeps_its_vote_until_it_has_a_replacement() {
         assert_eq!(next(&[1, 2, 3], &[], "lpl", 5), None);
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lpll", 5)), change(&[4], &[2], &[]));
-        assert_eq!(next(&[1, 2, 3], &[], "pll", 5), Some(Step::HandOver));
+        assert_eq!(next(&[1, 2, 3], &[], "pll", 5), Some(MembershipStep::HandOver));
         assert_eq!(next(&[1, 2, 3], &[], "ppp", 5), None, "all are to leave, and none can");
         assert_eq!(next(&[1, 2], &[], "lp", 5), None);
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lxll", 5)), change(&[4], &[], &[2]));
         assert_eq!(changed(next(&[1, 3], &[2], "lxl", 5)), change(&[], &[], &[2]));
-        assert_eq!(next(&[1, 2, 3], &[], "gll", 5), Some(Step::HandOver));
+        assert_eq!(next(&[1, 2, 3], &[], "gll", 5), Some(MembershipStep::HandOver));
         assert_eq!(changed(next(&[1], &[2], "gl", 5)), change(&[2], &[], &[]), "a successor is promoted first");
         assert_eq!(next(&[1, 2], &[], "gw", 5), None, "a witness cannot be the successor");
     }
@@ -492,7 +492,7 @@ mod tests {
         assert_eq!(changed(next(&[1, 2, 3], &[], "ltd", 5)), change(&[], &[2, 3], &[]));
         assert_eq!(changed(next(&[1, 2, 3, 4, 5], &[], "lltdd", 5)), change(&[], &[3, 4, 5], &[]));
         assert_eq!(next(&[1, 2, 3, 4, 5], &[], "llltd", 5), None);
-        assert_eq!(next(&[1, 2, 3], &[], "ttl", 5), Some(Step::HandOver));
+        assert_eq!(next(&[1, 2, 3], &[], "ttl", 5), Some(MembershipStep::HandOver));
         assert_eq!(next(&[1, 2, 3], &[], "ttt", 5), None, "the whole mesh is stopping");
     }
 
@@ -515,6 +515,6 @@ mod tests {
         let seats = Membership { voters: ids(&[1, 2]), outgoing: ids(&[1, 3]), ..Membership::default() };
         let view =
             View { me: NodeId(1), seats: &seats, max_voters: 5, nodes: &BTreeMap::new(), have_stops_settled: true };
-        assert_eq!(plan(&view), Some(Step::Change(MembershipChange::default())));
+        assert_eq!(plan(&view), Some(MembershipStep::Change(MembershipChange::default())));
     }
 }

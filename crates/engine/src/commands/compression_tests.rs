@@ -108,7 +108,7 @@ fn commands_cannot_tell_which_values_are_compressed() {
         assert_eq!(rebuilt.digest(), plain.digest());
         Compressor::run(Goal::Nothing, &encoders[0], &mut keyspace);
         assert_eq!(Sizes::of(&keyspace), Sizes::default());
-        assert!(encoders.iter().all(|encoder| Arc::strong_count(encoder.dictionary()) == 1));
+        assert!(encoders.iter().all(|encoder| Arc::strong_count(encoder.codebook()) == 1));
     }
 }
 
@@ -183,14 +183,14 @@ fn a_key_that_is_read_often_becomes_plain_and_still_holds_its_value() {
 }
 
 #[test]
-fn the_walk_frees_a_retired_dictionary() {
+fn the_walk_frees_a_retired_codebook() {
     let mut keyspace = filled();
     let old = encoder(1);
     Compressor::run(Goal::AllButHot, &old, &mut keyspace);
     let digest = keyspace.digest();
-    old.dictionary().retire();
+    old.codebook().retire();
     Compressor::run(Goal::Idle, &encoder(2), &mut keyspace);
-    assert_eq!((Arc::strong_count(old.dictionary()), keyspace.digest()), (1, digest));
+    assert_eq!((Arc::strong_count(old.codebook()), keyspace.digest()), (1, digest));
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn a_loaded_range_is_compressed_as_well_after_a_range_of_other_values() {
     let load = |loader: &mut Loader, seed: u64, count: u64| {
         let mut keyspace = Keyspace::new();
         for number in 0..count {
-            // Only a dictionary of this seed's values knows the field names.
+            // Only a codebook of this seed's values knows the field names.
             let field = |field| format!("{:x}={:x};", random(seed, field), random(number, field) >> 52);
             run(&mut keyspace, &format!("SET k{number} {}", (0..16).map(field).collect::<String>()));
         }

@@ -9,7 +9,7 @@
 //! - A handler that returns an error has no effect: its changes are rolled back and its partial reply is discarded.
 //! - The caller commits the [`ChangeLog`] or rolls it back.
 //!
-//! Leases, replication and routing are not here, nor are the commands that concern a connection or the mesh (`keyval-commands`).
+//! Leases, replication and routing are not here, nor are the commands that concern a connection or the mesh (`keyval-dispatch`).
 
 mod args;
 mod bitmaps;

@@ -1,4 +1,4 @@
-//! `SCAN` within one range, or a run of them. The planner in `keyval-commands` combines those into one cursor.
+//! `SCAN` within one range, or a run of them. The planner in `keyval-dispatch` combines those into one cursor.
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;

@@ -48,7 +48,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     super::scripting::COMMANDS,
 ];
 
-/// The families of subcommands. Their parents are in `keyval-commands`, beside the subcommands that need no data.
+/// The families of subcommands. Their parents are in `keyval-dispatch`, beside the subcommands that need no data.
 const SUBCOMMAND_FAMILIES: &[&[DataCommand]] = &[
     usage::SUBCOMMANDS,
     slot::SUBCOMMANDS,

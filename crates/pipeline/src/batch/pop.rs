@@ -5,9 +5,9 @@
 //! take. The client must not see that null, so the command starts over.
 
 use bytes::Bytes;
-use keyval_machines::router::raw::{RawCommands, RawReply};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::response::Response;
+use keyval_store::router::raw::{RawCommands, RawReply};
 
 #[derive(Debug, Default)]
 pub(crate) enum Pop {

@@ -2,16 +2,16 @@
 //! router together, once all earlier stages are answered.
 
 use keyval_faults::planted::{self, Bug};
-use keyval_machines::direct::ClientOptions;
-use keyval_machines::router::raw::{RawCommand, RawCommands, RawLists, RawReply};
 use keyval_messages::response::Rejection;
 use keyval_resp::Protocol;
+use keyval_store::direct::ClientOptions;
+use keyval_store::router::raw::{RawCommand, RawCommands, RawLists, RawReply};
 use keyval_types::{Instant, ShardId};
 use smallvec::SmallVec;
 
 use super::{Batch, Slot, State};
 use crate::order::{Access, Ordering};
-use crate::pipeline::Step;
+use crate::pipeline::PipelineStep;
 use crate::worker::WorkerState;
 
 #[derive(Debug, Default)]
@@ -98,13 +98,13 @@ impl Batch {
 
     /// Answers a raw command that is refused, or else removes the next list to submit.
     #[inline]
-    pub(crate) fn take_queued(&mut self, has_direct_writes: bool, clock: impl Fn() -> Instant) -> Option<Step> {
+    pub(crate) fn take_queued(&mut self, has_direct_writes: bool, clock: impl Fn() -> Instant) -> Option<PipelineStep> {
         if self.queued.unsent.is_empty() {
             return None;
         }
         if let Some(RawCommand { command, arguments, place, .. }) = self.queued.pop_refused() {
             self.record_reply((place, 0), Rejection::BehindFailure.into());
-            return Some(Step::Refused { command, arguments });
+            return Some(PipelineStep::Refused { command, arguments });
         }
         let Queued { unsent, stage, in_flight, .. } = &mut self.queued;
         if *in_flight == 0 && !has_direct_writes {
@@ -116,7 +116,7 @@ impl Batch {
             list.since = clock();
         }
         *in_flight += 1;
-        Some(Step::Queue(list))
+        Some(PipelineStep::Queue(list))
     }
 
     /// Takes back a list with its replies. Once all lists of its stage are back, `observe` sees them,

@@ -7,9 +7,9 @@ use keyval_control::spread::Spread;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::groups::group_range;
-use keyval_machines::direct::ClientOptions;
-use keyval_machines::router::raw::{RawCommands, RawReply};
-use keyval_machines::store::Config;
+use keyval_store::direct::ClientOptions;
+use keyval_store::router::raw::{RawCommands, RawReply};
+use keyval_store::store::Config;
 use keyval_types::{Address, Database, Incarnation, Instant, NodeId, RangeId, ShardId};
 
 use super::requests::MAX_SUBMITTED_ARGUMENTS;
@@ -370,7 +370,9 @@ fn a_request_behind_a_raw_write_that_has_failed_is_refused() {
         list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
         batch.add_single_range(Protocol::Resp2, request(true));
 
-        let Some(crate::Step::Queue(mut list)) = batch.take_queued(false, || now) else { panic!("{ordering:?}") };
+        let Some(crate::PipelineStep::Queue(mut list)) = batch.take_queued(false, || now) else {
+            panic!("{ordering:?}")
+        };
         list.commands[0].reply = Some(RawReply::Value(Reply::error("CLUSTERDOWN no head").into()));
         batch.answer_queued(list, &mut worker, |_, _| {});
         assert!(batch.take_requests().is_none(), "{ordering:?}");
@@ -396,7 +398,10 @@ fn a_raw_command_behind_a_failed_direct_write_is_refused_and_reported() {
 
     batch.answer_later(direct as usize, errors::uncertain());
     let step = batch.take_queued(false, || now);
-    assert!(matches!(step, Some(crate::Step::Refused { command, arguments: 2 }) if command.name == "del"), "{step:?}");
+    assert!(
+        matches!(step, Some(crate::PipelineStep::Refused { command, arguments: 2 }) if command.name == "del"),
+        "{step:?}"
+    );
     assert!(batch.take_queued(false, || now).is_none());
     assert_eq!(codes(&mut batch), ["-UNCERTAIN", "-TRYAGAIN"]);
 }

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use keyval_commands::{Plan, Planning, Spec, errors};
+use keyval_dispatch::{Plan, Planning, Spec, errors};
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_messages::client::{CommandArgsVec, Reply};
@@ -59,7 +59,7 @@ pub(super) fn needs_new_plan(response: &Response) -> bool {
 }
 
 impl Batch {
-    /// Adds a command that [may become stale](keyval_commands::Planner::may_become_stale), and accepts no more commands until the batch is done. `seed`
+    /// Adds a command that [may become stale](keyval_dispatch::Planner::may_become_stale), and accepts no more commands until the batch is done. `seed`
     /// decides what `RANDOMKEY` finds.
     ///
     /// # Errors
@@ -174,7 +174,7 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use bytes::{Bytes, BytesMut};
-    use keyval_commands::{Layout, Planner, Reach, Runs, resolve};
+    use keyval_dispatch::{Layout, Planner, Reach, Runs, resolve};
     use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
     use keyval_messages::request::RangeRequest;
     use keyval_types::{Address, Database, RangeId};

@@ -78,7 +78,7 @@ pub(super) enum Content {
 
 /// How a commit goes on after a verdict.
 #[derive(Debug)]
-pub(super) enum Progress {
+pub(super) enum CommitProgress {
     Waiting,
     /// Call [`Commit::cancel`] after a pause.
     InDoubt,
@@ -238,18 +238,24 @@ impl Commit {
     }
 
     /// `patience` is for how long the coordinator keeps asking about a commit in doubt.
-    pub fn on_answer(&mut self, step: CommitStep, answer: Answer, patience: Duration, links: &mut Links) -> Progress {
+    pub fn on_answer(
+        &mut self,
+        step: CommitStep,
+        answer: Answer,
+        patience: Duration,
+        links: &mut Links,
+    ) -> CommitProgress {
         let age = self.primary_asked.map_or(Duration::ZERO, |asked| links.now.instant.since(asked));
         match (step, answer) {
             (CommitStep::Prepare(part), answer) => {
                 self.note_prepare(part, answer);
-                if self.outstanding > 0 { Progress::Waiting } else { self.end_wave(age, links) }
+                if self.outstanding > 0 { CommitProgress::Waiting } else { self.end_wave(age, links) }
             }
-            (CommitStep::Publish, _) => Progress::Committed,
+            (CommitStep::Publish, _) => CommitProgress::Committed,
             (_, Ok(Verdict::Committed)) => self.publish(links),
-            (_, Ok(Verdict::Aborted)) if age < DOUBT_WINDOW => Progress::Failed(Ok(Verdict::Aborted)),
-            (_, Err(_) | Ok(Verdict::Pending)) if age < patience.min(DOUBT_WINDOW) => Progress::InDoubt,
-            _ => Progress::Unknown,
+            (_, Ok(Verdict::Aborted)) if age < DOUBT_WINDOW => CommitProgress::Failed(Ok(Verdict::Aborted)),
+            (_, Err(_) | Ok(Verdict::Pending)) if age < patience.min(DOUBT_WINDOW) => CommitProgress::InDoubt,
+            _ => CommitProgress::Unknown,
         }
     }
 
@@ -271,20 +277,20 @@ impl Commit {
         }
     }
 
-    fn end_wave(&mut self, age: Duration, links: &mut Links) -> Progress {
+    fn end_wave(&mut self, age: Duration, links: &mut Links) -> CommitProgress {
         match (self.refusal.take(), self.loss.take()) {
             (Some(refusal), _) => {
                 assert!(self.prepared < self.parts.anchors().len(), "{:?} is aborted with all its intents", self.id);
-                Progress::Failed(refusal)
+                CommitProgress::Failed(refusal)
             }
             (None, Some(_)) if self.may_have_committed() && !planted::is(Bug::DoubtAborts) => {
                 self.cancel(links);
-                Progress::Waiting
+                CommitProgress::Waiting
             }
-            (None, Some(error)) => Progress::Failed(Err(error)),
+            (None, Some(error)) => CommitProgress::Failed(Err(error)),
             (None, None) if !self.may_have_committed() => {
                 self.send_wave(links);
-                Progress::Waiting
+                CommitProgress::Waiting
             }
             (None, None) if age < DOUBT_WINDOW => {
                 assert_eq!(self.prepared, self.parts.anchors().len(), "{:?} commits without all its intents", self.id);
@@ -293,19 +299,19 @@ impl Commit {
             // A fence may have ended before the last prepare arrived.
             (None, None) => {
                 self.cancel(links);
-                Progress::Waiting
+                CommitProgress::Waiting
             }
         }
     }
 
     /// The attempt has committed.
-    fn publish(&self, links: &mut Links) -> Progress {
+    fn publish(&self, links: &mut Links) -> CommitProgress {
         match self.content {
             Content::Drafts { publisher: Some(range), .. } => {
                 links.resolve_alone(Action::Apply, self.id, range, self.recipient(CommitStep::Publish));
-                Progress::Waiting
+                CommitProgress::Waiting
             }
-            _ => Progress::Committed,
+            _ => CommitProgress::Committed,
         }
     }
 

@@ -45,7 +45,7 @@ pub(super) enum Suspension {
     Pause,
 }
 
-pub(super) enum Progress {
+pub(super) enum ProgramState {
     Suspended(Suspension),
     Finished(Result<Executed, Failure>),
 }
@@ -206,16 +206,16 @@ impl Program {
     }
 
     /// Runs the transaction's commands until they must wait or have finished.
-    pub fn resume(&mut self, results: Vec<Results>) -> Progress {
+    pub fn resume(&mut self, results: Vec<Results>) -> ProgramState {
         if let Some(killed) = self.kill_switch.as_ref().and_then(KillSwitch::error) {
-            return Progress::Finished(Err(Failure::Refused(killed)));
+            return ProgramState::Finished(Err(Failure::Refused(killed)));
         }
         match self.coroutine.as_mut().expect("it has not been retired").resume(Some(results)) {
             CoroutineResult::Yield(suspension) => {
                 self.kill_switch.iter_mut().for_each(|switch| switch.count(&suspension));
-                Progress::Suspended(suspension)
+                ProgramState::Suspended(suspension)
             }
-            CoroutineResult::Return(result) => Progress::Finished(result),
+            CoroutineResult::Return(result) => ProgramState::Finished(result),
         }
     }
 

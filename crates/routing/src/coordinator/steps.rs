@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyval_engine::commands::cross_range::{Finished, ParticipantRequest, Results, Step, Work};
+use keyval_engine::commands::cross_range::{Finished, ParticipantRequest, RangeStep, Results, Work};
 use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_types::RangeId;
 
@@ -136,8 +136,8 @@ impl Steps {
     }
 }
 
-fn publishes(step: &Step) -> bool {
-    let Step::Command { arguments, .. } = step else { return false };
+fn publishes(step: &RangeStep) -> bool {
+    let RangeStep::Command { arguments, .. } = step else { return false };
     arguments
         .first()
         .is_some_and(|name| name.eq_ignore_ascii_case(b"publish") || name.eq_ignore_ascii_case(b"spublish"))

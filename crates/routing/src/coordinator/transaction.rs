@@ -34,10 +34,10 @@ use keyval_messages::cross_range::{AttemptId, Ending, Report};
 use keyval_messages::request::{BatchKind, RangeRequest};
 use keyval_types::{Database, Instant, RangeId, ShardId};
 
-use super::commit::{Commit, CommitStep, Progress as CommitProgress};
+use super::commit::{Commit, CommitProgress, CommitStep};
 use super::links::{Answer, Links, Recipient};
 use super::pipeline::Origin;
-use super::program::{Job, Program, Progress, Suspension};
+use super::program::{Job, Program, ProgramState, Suspension};
 use super::steps::{Round, Steps};
 use keyval_control::dictionary::Dictionary;
 
@@ -441,12 +441,12 @@ impl Transaction {
             unreachable!("only a running attempt is resumed");
         };
         match program.resume(steps.take_results()) {
-            Progress::Suspended(Suspension::Steps(work)) => steps.run(work, *groups, links),
-            Progress::Suspended(Suspension::Pause) => self.wake_at = Some(links.now.instant + SCRIPT_PAUSE),
-            Progress::Finished(Ok(executed)) => self.confirm(executed, links),
-            Progress::Finished(Err(Failure::Retry(error))) => self.restart_later(error, links),
-            Progress::Finished(Err(Failure::Refused(reply))) => self.fail_or_separate(reply, links),
-            Progress::Finished(Err(Failure::Abandoned)) => unreachable!("only a retired program is abandoned"),
+            ProgramState::Suspended(Suspension::Steps(work)) => steps.run(work, *groups, links),
+            ProgramState::Suspended(Suspension::Pause) => self.wake_at = Some(links.now.instant + SCRIPT_PAUSE),
+            ProgramState::Finished(Ok(executed)) => self.confirm(executed, links),
+            ProgramState::Finished(Err(Failure::Retry(error))) => self.restart_later(error, links),
+            ProgramState::Finished(Err(Failure::Refused(reply))) => self.fail_or_separate(reply, links),
+            ProgramState::Finished(Err(Failure::Abandoned)) => unreachable!("only a retired program is abandoned"),
         }
     }
 

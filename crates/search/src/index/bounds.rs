@@ -16,7 +16,7 @@ use super::postings::Occurrences;
 use super::{Batch, Index};
 use crate::budget::Budget;
 use crate::offsets::{BLOCK_IDS, Offsets};
-use crate::query::{BOOST_SCORE, Condition, FILTER_SCORE, Lengths, Node, Scoring, TermSet};
+use crate::query::{BOOST_SCORE, Condition, ConditionNode, FILTER_SCORE, Lengths, Scoring, TermSet};
 use crate::record::term::{self, Term};
 
 /// A query with more terms, or more operators on them, gets no bounds. Each slice looks up all the
@@ -78,26 +78,29 @@ impl ScoreBound {
     }
 
     /// `None` for a node that adds nothing.
-    fn formula(&mut self, condition: &Condition, node: &Node, term_score: f64) -> Option<Formula> {
-        let mut each = |children: &[Node]| {
+    fn formula(&mut self, condition: &Condition, node: &ConditionNode, term_score: f64) -> Option<Formula> {
+        let mut each = |children: &[ConditionNode]| {
             let parts: Vec<_> = children.iter().filter_map(|it| self.formula(condition, it, term_score)).collect();
             (!parts.is_empty()).then_some(parts)
         };
         let formula = match node {
-            Node::Within { .. } | Node::Keys(_) | Node::Wording { .. } | Node::Not(_) => return None,
-            Node::All | Node::Terms(_) if term_score == FILTER_SCORE => return None,
-            Node::And(children, _) => Formula::Sum(each(children)?),
-            Node::Or(children) => Formula::Union(each(children)?),
-            Node::Terms(terms) if terms.spans.is_empty() => Formula::Boost { leaf: self.add_leaf(terms) },
-            Node::All | Node::Terms(_) => Formula::Constant(term_score),
-            Node::Word(word) => {
+            ConditionNode::Within { .. }
+            | ConditionNode::Keys(_)
+            | ConditionNode::Wording { .. }
+            | ConditionNode::Not(_) => return None,
+            ConditionNode::All | ConditionNode::Terms(_) if term_score == FILTER_SCORE => return None,
+            ConditionNode::And(children, _) => Formula::Sum(each(children)?),
+            ConditionNode::Or(children) => Formula::Union(each(children)?),
+            ConditionNode::Terms(terms) if terms.spans.is_empty() => Formula::Boost { leaf: self.add_leaf(terms) },
+            ConditionNode::All | ConditionNode::Terms(_) => Formula::Constant(term_score),
+            ConditionNode::Word(word) => {
                 let terms = &condition.words[*word];
                 let leaf = self.add_leaf(terms);
                 self.unlisted.extend((!terms.spans.is_empty()).then_some((*word, leaf)));
                 Formula::Word { word: *word, leaf }
             }
-            Node::Optional(inner) => return self.formula(condition, inner, BOOST_SCORE),
-            Node::Weighted(weight, inner) => {
+            ConditionNode::Optional(inner) => return self.formula(condition, inner, BOOST_SCORE),
+            ConditionNode::Weighted(weight, inner) => {
                 Formula::Weighted(*weight, Box::new(self.formula(condition, inner, BOOST_SCORE)?))
             }
         };

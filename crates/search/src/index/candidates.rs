@@ -13,7 +13,7 @@ use super::Index;
 use super::postings::Posting;
 use crate::budget::Budget;
 use crate::offsets::{BLOCK_IDS, Offsets};
-use crate::query::{Condition, Node, Proximity, TermSet};
+use crate::query::{Condition, ConditionNode, Proximity, TermSet};
 use crate::record::term::Term;
 use crate::text::Retry;
 use crate::vector::near_rows;
@@ -62,24 +62,26 @@ pub(super) struct Scope<'a> {
 }
 
 impl Gathering {
-    pub(super) fn node(&mut self, node: &Node, scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
+    pub(super) fn node(&mut self, node: &ConditionNode, scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
         budget.spend(20);
         let terms = match node {
-            Node::All | Node::Optional(_) => return Poll::Ready(Candidates::ALL),
-            Node::Keys(_) | Node::Wording { .. } => return Poll::Ready(Candidates::UNKNOWN),
-            Node::Not(inner) => return self.node(inner, scope, budget).map(|inner| complement(inner, scope, budget)),
-            Node::Weighted(_, inner) => return self.node(inner, scope, budget),
-            Node::And(children, proximity) => {
+            ConditionNode::All | ConditionNode::Optional(_) => return Poll::Ready(Candidates::ALL),
+            ConditionNode::Keys(_) | ConditionNode::Wording { .. } => return Poll::Ready(Candidates::UNKNOWN),
+            ConditionNode::Not(inner) => {
+                return self.node(inner, scope, budget).map(|inner| complement(inner, scope, budget));
+            }
+            ConditionNode::Weighted(_, inner) => return self.node(inner, scope, budget),
+            ConditionNode::And(children, proximity) => {
                 self.has_surplus |= *proximity != Proximity::default();
                 return self.intersection(children, scope, budget);
             }
-            Node::Or(children) => return self.union(children, scope, budget),
-            Node::Within { clause, radius } => {
+            ConditionNode::Or(children) => return self.union(children, scope, budget),
+            ConditionNode::Within { clause, radius } => {
                 let near = self.near(*clause, *radius, scope, budget);
                 return near.map(|ids| Candidates { ids: Some(ids), are_exact: false });
             }
-            Node::Terms(terms) => terms,
-            Node::Word(word) => &scope.condition.words[*word],
+            ConditionNode::Terms(terms) => terms,
+            ConditionNode::Word(word) => &scope.condition.words[*word],
         };
         let are_few = scope.within.is_some_and(|ids| ids.len() * TERMS_PER_CHECK < u64::from(scope.index.next_id));
         if are_few && !terms.spans.is_empty() {
@@ -88,7 +90,7 @@ impl Gathering {
         self.terms(terms, scope.index, scope.within, budget).map(|ids| Candidates { ids: Some(ids), are_exact: true })
     }
 
-    fn intersection(&mut self, children: &[Node], scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
+    fn intersection(&mut self, children: &[ConditionNode], scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
         while let Some(child) = children.get(self.next) {
             let narrowed = Scope { within: self.found.as_ref().or(scope.within), ..scope };
             let candidates = ready!(self.child.get_or_insert_default().node(child, narrowed, budget));
@@ -108,7 +110,7 @@ impl Gathering {
         Poll::Ready(Candidates { ids: self.found.take(), are_exact: !self.has_surplus })
     }
 
-    fn union(&mut self, children: &[Node], scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
+    fn union(&mut self, children: &[ConditionNode], scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
         while let Some(child) = children.get(self.next) {
             let candidates = ready!(self.child.get_or_insert_default().node(child, scope, budget));
             let Some(ids) = candidates.ids else { return Poll::Ready(candidates) };

@@ -99,12 +99,12 @@ pub(crate) enum Origin {
 #[derive(Debug)]
 pub(crate) struct Stage {
     pub missing: Missing,
-    pub steps: Vec<Step>,
+    pub steps: Vec<RowStep>,
     pub end: End,
 }
 
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum RowStep {
     Apply { expression: Expression, column: usize },
     Filter(Expression),
 }
@@ -149,11 +149,11 @@ impl Stage {
         for step in &self.steps {
             match step {
                 _ if !passes => break,
-                Step::Apply { expression, column } => {
+                RowStep::Apply { expression, column } => {
                     let value = expression.evaluate(&row.values, self.missing, &mut computed)?;
                     row.set(*column, value);
                 }
-                Step::Filter(expression) => {
+                RowStep::Filter(expression) => {
                     passes = expression.evaluate(&row.values, self.missing, &mut computed)?.is_true()
                 }
             }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::condition::{Condition, Nearest, Node, Proximity, Span, TermSet, Test, VectorClause};
+use super::condition::{Condition, ConditionNode, Nearest, Proximity, Span, TermSet, Test, VectorClause};
 use crate::arguments::parse_float;
 use crate::definition::{Definition, FieldType};
 use crate::error::{Error, Result, check_limit, printable};
@@ -60,7 +60,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    pub fn finish(self, root: Node, nearest: Option<Nearest>) -> Condition {
+    pub fn finish(self, root: ConditionNode, nearest: Option<Nearest>) -> Condition {
         Condition {
             ranks: root.ranks(),
             root,
@@ -110,17 +110,17 @@ impl<'a> Builder<'a> {
     }
 
     /// A normalized word. A Chinese document has it if it has the word's parts side by side.
-    fn word(&mut self, fields: &[usize], word: &[u8], forms: Forms) -> Result<Node> {
+    fn word(&mut self, fields: &[usize], word: &[u8], forms: Forms) -> Result<ConditionNode> {
         let whole = self.whole_word(fields, word, forms)?;
         let parts = if self.definition.may_have_chinese() { text::chinese_parts(word) } else { Vec::new() };
         let parts = parts.into_iter().map(|part| self.whole_word(fields, part, forms)).collect::<Result<_>>()?;
         Ok(match intersection(parts, Proximity::PHRASE) {
-            Some(phrase) => Node::Or(vec![whole, phrase]),
+            Some(phrase) => ConditionNode::Or(vec![whole, phrase]),
             None => whole,
         })
     }
 
-    fn whole_word(&mut self, fields: &[usize], word: &[u8], forms: Forms) -> Result<Node> {
+    fn whole_word(&mut self, fields: &[usize], word: &[u8], forms: Forms) -> Result<ConditionNode> {
         self.count(fields.len(), word.len())?;
         if word.is_empty() {
             self.check_empty(fields)?;
@@ -144,7 +144,7 @@ impl<'a> Builder<'a> {
 
     /// A phrase is never left out of a query: one that has only stop words matches nothing. From
     /// dialect 2 on, a document must have the stop words of a phrase too.
-    pub fn phrase(&mut self, fields: &[usize], text: &[u8]) -> Result<Node> {
+    pub fn phrase(&mut self, fields: &[usize], text: &[u8]) -> Result<ConditionNode> {
         let mut words = Vec::new();
         let mut indexed = Vec::new();
         for word in text::words(text).chain(text.is_empty().then(Vec::new)) {
@@ -157,15 +157,18 @@ impl<'a> Builder<'a> {
         Ok(match intersection(indexed, Proximity::PHRASE) {
             Some(phrase) if needs_document => {
                 self.stored_fields.extend(fields);
-                Node::And(vec![phrase, Node::Wording { fields: fields.to_vec(), words }], Proximity::PHRASE)
+                ConditionNode::And(
+                    vec![phrase, ConditionNode::Wording { fields: fields.to_vec(), words }],
+                    Proximity::PHRASE,
+                )
             }
             Some(phrase) => phrase,
-            None => Node::NOTHING,
+            None => ConditionNode::NOTHING,
         })
     }
 
     /// A word that may have wildcards.
-    pub fn pattern(&mut self, fields: &[usize], glob: Glob, forms: Forms) -> Result<Node> {
+    pub fn pattern(&mut self, fields: &[usize], glob: Glob, forms: Forms) -> Result<ConditionNode> {
         let glob = glob.normalized(false);
         if !glob.has_wildcards() {
             return self.word(fields, glob.prefix(), forms);
@@ -173,22 +176,22 @@ impl<'a> Builder<'a> {
         self.expanding_word(fields, glob.len(), glob.prefix(), &Test::Glob(glob.clone()))
     }
 
-    pub fn fuzzy(&mut self, fields: &[usize], word: &[u8], edits: usize) -> Result<Node> {
+    pub fn fuzzy(&mut self, fields: &[usize], word: &[u8], edits: usize) -> Result<ConditionNode> {
         let word = text::normalize(word, false);
         let test = Test::Fuzzy { word: String::from_utf8_lossy(&word).chars().collect(), edits };
         self.expanding_word(fields, word.len(), &[], &test)
     }
 
-    fn expanding_word(&mut self, fields: &[usize], bytes: usize, prefix: &[u8], test: &Test) -> Result<Node> {
+    fn expanding_word(&mut self, fields: &[usize], bytes: usize, prefix: &[u8], test: &Test) -> Result<ConditionNode> {
         self.count(fields.len(), bytes)?;
         self.count_expansion()?;
         let spans = fields.iter().map(|field| Span::with_prefix(Kind::Word.term(*field, prefix), test.clone()));
         Ok(self.add_word(TermSet::new(Vec::new(), spans.collect())))
     }
 
-    fn add_word(&mut self, terms: TermSet) -> Node {
+    fn add_word(&mut self, terms: TermSet) -> ConditionNode {
         self.words.push(terms);
-        Node::Word(self.words.len() - 1)
+        ConditionNode::Word(self.words.len() - 1)
     }
 
     pub fn word_count(&self) -> usize {
@@ -212,7 +215,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Any of the tags, which the caller has counted.
-    pub fn tags(&mut self, field: usize, tags: Vec<Glob>) -> Result<Node> {
+    pub fn tags(&mut self, field: usize, tags: Vec<Glob>) -> Result<ConditionNode> {
         let mut exact = Vec::new();
         let mut spans = Vec::new();
         for tag in tags {
@@ -228,7 +231,7 @@ impl<'a> Builder<'a> {
             }
             exact.push(prefix);
         }
-        Ok(Node::Terms(TermSet::new(exact, spans)))
+        Ok(ConditionNode::Terms(TermSet::new(exact, spans)))
     }
 
     fn check_empty(&self, fields: &[usize]) -> Result<()> {
@@ -238,7 +241,7 @@ impl<'a> Builder<'a> {
         Err(Error::invalid("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"))
     }
 
-    pub fn range(&mut self, field: usize, min: Bound<f64>, max: Bound<f64>) -> Result<Node> {
+    pub fn range(&mut self, field: usize, min: Bound<f64>, max: Bound<f64>) -> Result<ConditionNode> {
         self.count(1, 0)?;
         let at = |number| Kind::Number.term(field, &term::encode_number(number));
         let start = match min {
@@ -254,13 +257,13 @@ impl<'a> Builder<'a> {
         Ok(span(start, end, Test::Always))
     }
 
-    pub fn circle(&mut self, field: usize, circle: Circle) -> Result<Node> {
+    pub fn circle(&mut self, field: usize, circle: Circle) -> Result<ConditionNode> {
         self.count(1, 0)?;
         let [south, north] = circle.latitudes().map(|latitude| Kind::Point.term(field, &term::encode_number(latitude)));
         Ok(span(south, north, Test::Inside(circle)))
     }
 
-    pub fn missing(&mut self, field: usize) -> Result<Node> {
+    pub fn missing(&mut self, field: usize) -> Result<ConditionNode> {
         self.count(1, 0)?;
         if !self.definition.fields[field].indexes_missing() {
             let name = printable(&self.definition.fields[field].name);
@@ -268,7 +271,7 @@ impl<'a> Builder<'a> {
                 "'ismissing' requires field '{name}' to be defined with 'INDEXMISSING'"
             )));
         }
-        Ok(Node::Terms(TermSet::new(vec![Kind::Missing.term(field, &[])], Vec::new())))
+        Ok(ConditionNode::Terms(TermSet::new(vec![Kind::Missing.term(field, &[])], Vec::new())))
     }
 
     /// Adds a clause that measures the distance from `blob`, and returns its position.
@@ -299,8 +302,12 @@ impl<'a> Builder<'a> {
     }
 }
 
-fn span(start: Term, end: Term, test: Test) -> Node {
-    if start < end { Node::Terms(TermSet::new(Vec::new(), vec![Span { start, end, test }])) } else { Node::NOTHING }
+fn span(start: Term, end: Term, test: Test) -> ConditionNode {
+    if start < end {
+        ConditionNode::Terms(TermSet::new(Vec::new(), vec![Span { start, end, test }]))
+    } else {
+        ConditionNode::NOTHING
+    }
 }
 
 /// Reads a bound of a numeric range, in which a leading `(` excludes the number.
@@ -312,35 +319,46 @@ pub(super) fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
 }
 
 /// `None` stands for a part of the query that has only stop words, and is left out.
-pub(super) fn intersection(mut nodes: Vec<Node>, proximity: Proximity) -> Option<Node> {
-    if nodes.len() < 2 { nodes.pop() } else { Some(Node::And(nodes, proximity)) }
+pub(super) fn intersection(mut nodes: Vec<ConditionNode>, proximity: Proximity) -> Option<ConditionNode> {
+    if nodes.len() < 2 { nodes.pop() } else { Some(ConditionNode::And(nodes, proximity)) }
 }
 
-pub(super) fn union(mut nodes: Vec<Node>) -> Option<Node> {
-    if nodes.len() < 2 { nodes.pop() } else { Some(Node::Or(nodes)) }
+pub(super) fn union(mut nodes: Vec<ConditionNode>) -> Option<ConditionNode> {
+    if nodes.len() < 2 { nodes.pop() } else { Some(ConditionNode::Or(nodes)) }
 }
 
 /// Puts the cheap and selective parts of each intersection first, unless their order has a meaning.
-pub(super) fn reorder(node: &mut Node) {
-    fn cost(node: &Node) -> u8 {
+pub(super) fn reorder(node: &mut ConditionNode) {
+    fn cost(node: &ConditionNode) -> u8 {
         match node {
-            Node::Terms(terms) if terms.spans.is_empty() => 0,
-            Node::Word(_) | Node::Keys(_) | Node::All => 1,
-            Node::Terms(_) => 2,
-            Node::Within { .. } | Node::Wording { .. } => 3,
-            Node::And(children, _) | Node::Or(children) => children.iter().map(cost).max().unwrap_or(0),
-            Node::Not(inner) | Node::Optional(inner) | Node::Weighted(_, inner) => cost(inner),
+            ConditionNode::Terms(terms) if terms.spans.is_empty() => 0,
+            ConditionNode::Word(_) | ConditionNode::Keys(_) | ConditionNode::All => 1,
+            ConditionNode::Terms(_) => 2,
+            ConditionNode::Within { .. } | ConditionNode::Wording { .. } => 3,
+            ConditionNode::And(children, _) | ConditionNode::Or(children) => {
+                children.iter().map(cost).max().unwrap_or(0)
+            }
+            ConditionNode::Not(inner) | ConditionNode::Optional(inner) | ConditionNode::Weighted(_, inner) => {
+                cost(inner)
+            }
         }
     }
     match node {
-        Node::And(children, proximity) => {
+        ConditionNode::And(children, proximity) => {
             children.iter_mut().for_each(reorder);
             if !proximity.in_order {
                 children.sort_by_cached_key(cost);
             }
         }
-        Node::Or(children) => children.iter_mut().for_each(reorder),
-        Node::Not(inner) | Node::Optional(inner) | Node::Weighted(_, inner) => reorder(inner),
-        Node::All | Node::Terms(_) | Node::Word(_) | Node::Within { .. } | Node::Keys(_) | Node::Wording { .. } => {}
+        ConditionNode::Or(children) => children.iter_mut().for_each(reorder),
+        ConditionNode::Not(inner) | ConditionNode::Optional(inner) | ConditionNode::Weighted(_, inner) => {
+            reorder(inner)
+        }
+        ConditionNode::All
+        | ConditionNode::Terms(_)
+        | ConditionNode::Word(_)
+        | ConditionNode::Within { .. }
+        | ConditionNode::Keys(_)
+        | ConditionNode::Wording { .. } => {}
     }
 }

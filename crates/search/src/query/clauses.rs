@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use bytes::Bytes;
 
 use super::builder::{Builder, Forms, intersection, union};
-use super::condition::{Nearest, Node, Proximity};
+use super::condition::{ConditionNode, Nearest, Proximity};
 use crate::arguments::{keyword, lookup, parse, parse_float};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::geo::Circle;
@@ -161,7 +161,7 @@ impl<'b> Clauses<'_, '_, 'b> {
     ///
     /// A document has `covid-19` and `3.14` as two words each, so the query finds those side by
     /// side. A number also finds the single word that a document makes of it with backslashes.
-    pub fn word(&mut self, fields: &[usize]) -> Result<Option<Node>> {
+    pub fn word(&mut self, fields: &[usize]) -> Result<Option<ConditionNode>> {
         if let Some(glob) = self.wildcard()? {
             return self.builder.pattern(fields, glob, Forms::Exact).map(Some);
         }
@@ -191,14 +191,14 @@ impl<'b> Clauses<'_, '_, 'b> {
     }
 
     /// `None` for a stop word. The value of a parameter is never taken for one.
-    fn word_part(&mut self, fields: &[usize]) -> Result<Option<Node>> {
+    fn word_part(&mut self, fields: &[usize]) -> Result<Option<ConditionNode>> {
         let is_parameter = self.scanner.rest().starts_with(b"$");
         let mut glob = Glob::default();
         if !self.extend_pattern(&mut glob, |scanner| scanner.unescaped(is_word_byte))? {
             return Err(self.scanner.error());
         }
         if glob.matches_everything() {
-            return Ok(Some(Node::All));
+            return Ok(Some(ConditionNode::All));
         }
         if !is_parameter && !glob.has_wildcards() && self.builder.skips(&fold(glob.prefix()))? {
             return Ok(None);
@@ -207,7 +207,7 @@ impl<'b> Clauses<'_, '_, 'b> {
     }
 
     /// `%word%`, with one `%` on each side for each edit.
-    pub fn fuzzy(&mut self, fields: &[usize]) -> Result<Node> {
+    pub fn fuzzy(&mut self, fields: &[usize]) -> Result<ConditionNode> {
         let edits = (0..MAX_EDITS).take_while(|_| self.scanner.eat("%")).count();
         self.scanner.peek();
         let word = match self.term_parameter()? {
@@ -219,7 +219,7 @@ impl<'b> Clauses<'_, '_, 'b> {
     }
 
     /// `{a | b*}`.
-    pub fn tags(&mut self, name: &Name) -> Result<Node> {
+    pub fn tags(&mut self, name: &Name) -> Result<ConditionNode> {
         let field = self.field(name, "TAG")?;
         self.scanner.expect("{")?;
         let mut tags = Vec::new();
@@ -229,7 +229,7 @@ impl<'b> Clauses<'_, '_, 'b> {
             tags.push(tag);
         }
         self.scanner.expect("}")?;
-        field.map_or(Ok(Node::NOTHING), |field| self.builder.tags(field, tags))
+        field.map_or(Ok(ConditionNode::NOTHING), |field| self.builder.tags(field, tags))
     }
 
     fn tag(&mut self) -> Result<Glob> {
@@ -257,7 +257,7 @@ impl<'b> Clauses<'_, '_, 'b> {
     }
 
     /// A numeric range, a circle or a vector range.
-    pub fn bracket(&mut self, name: &Name) -> Result<Node> {
+    pub fn bracket(&mut self, name: &Name) -> Result<ConditionNode> {
         self.scanner.expect("[")?;
         let inside = self.scanner.rest().split(|byte| *byte == b']').next().unwrap_or_default();
         let items = inside.split(|byte| byte.is_ascii_whitespace() || b",(".contains(byte));
@@ -267,12 +267,13 @@ impl<'b> Clauses<'_, '_, 'b> {
             return Err(Error::unsupported("GEOSHAPE (shapes)"));
         } else if items.filter(|item| !item.is_empty()).count() == 4 {
             let circle = Circle::parse([&self.argument()?, &self.argument()?, &self.argument()?, &self.argument()?])?;
-            self.field(name, "GEO")?.map_or(Ok(Node::NOTHING), |field| self.builder.circle(field, circle))?
+            self.field(name, "GEO")?.map_or(Ok(ConditionNode::NOTHING), |field| self.builder.circle(field, circle))?
         } else {
             let min = self.bound()?;
             let is_single = matches!(min, Included(_)) && !self.is_dialect_1() && self.scanner.peek() == Some(b']');
             let max = if is_single { min } else { self.bound()? };
-            self.field(name, "NUMERIC")?.map_or(Ok(Node::NOTHING), |field| self.builder.range(field, min, max))?
+            self.field(name, "NUMERIC")?
+                .map_or(Ok(ConditionNode::NOTHING), |field| self.builder.range(field, min, max))?
         };
         self.scanner.expect("]")?;
         Ok(node)
@@ -284,7 +285,7 @@ impl<'b> Clauses<'_, '_, 'b> {
     }
 
     /// What follows the field in `@price <= 10`.
-    pub fn comparison(&mut self, names: &[Name]) -> Result<Node> {
+    pub fn comparison(&mut self, names: &[Name]) -> Result<ConditionNode> {
         let operator = ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|operator| self.scanner.eat(operator));
         let ([name], Some(operator)) = (names, operator) else { return Err(self.scanner.error()) };
         let field = self.required_field(name, "NUMERIC")?;
@@ -296,11 +297,11 @@ impl<'b> Clauses<'_, '_, 'b> {
             ">" => self.builder.range(field, Excluded(number), Unbounded),
             _ => self.builder.range(field, Included(number), Included(number)),
         }?;
-        Ok(if operator == "!=" { Node::Not(Box::new(node)) } else { node })
+        Ok(if operator == "!=" { ConditionNode::Not(Box::new(node)) } else { node })
     }
 
     /// What follows `ismissing(`.
-    pub fn missing(&mut self) -> Result<Node> {
+    pub fn missing(&mut self) -> Result<ConditionNode> {
         let name = self.field_name()?;
         let field = self.required_field(&name, "")?;
         self.scanner.expect(")")?;
@@ -315,13 +316,13 @@ impl<'b> Clauses<'_, '_, 'b> {
         self.builder.vector(field, blob)
     }
 
-    fn vector_range(&mut self, name: &Name) -> Result<Node> {
+    fn vector_range(&mut self, name: &Name) -> Result<ConditionNode> {
         let radius = self.number()?;
         if radius < 0.0 {
             let reason = format!("negative radius ({radius}) given in a range query");
             return Err(Error::invalid(format!("Error parsing vector similarity query: {reason}")));
         }
-        Ok(Node::Within { clause: self.vector(name)?, radius })
+        Ok(ConditionNode::Within { clause: self.vector(name)?, radius })
     }
 
     /// What follows the `=>` of `[KNN 10 @field $blob AS name]`.
@@ -395,7 +396,7 @@ impl<'b> Clauses<'_, '_, 'b> {
     }
 
     /// Applies a list of attributes to a node, whose words are those from `first_word` on.
-    pub fn attributes(&mut self, node: Option<Node>, first_word: usize) -> Result<Option<Node>> {
+    pub fn attributes(&mut self, node: Option<ConditionNode>, first_word: usize) -> Result<Option<ConditionNode>> {
         let attributes = self.attribute_list()?;
         let Some(mut node) = node else { return Ok(None) };
         let mut weight = None;
@@ -420,7 +421,7 @@ impl<'b> Clauses<'_, '_, 'b> {
                     }
                 }
                 ("PHONETIC", _) => is_phonetic = Some(lookup(BOOLEANS, &value).ok_or_else(invalid)?),
-                (_, Node::Within { clause, .. }) => self.vector_attribute(*clause, &name, value)?,
+                (_, ConditionNode::Within { clause, .. }) => self.vector_attribute(*clause, &name, value)?,
                 _ => return Err(Error::invalid(format!("Invalid attribute {}", name.to_lowercase()))),
             }
         }
@@ -430,7 +431,7 @@ impl<'b> Clauses<'_, '_, 'b> {
             None => {}
         }
         Ok(Some(match weight {
-            Some(weight) => Node::Weighted(weight, Box::new(node)),
+            Some(weight) => ConditionNode::Weighted(weight, Box::new(node)),
             None => node,
         }))
     }

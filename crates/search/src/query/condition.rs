@@ -15,8 +15,8 @@ use crate::vector::Probe;
 /// A parsed query string.
 #[derive(Debug)]
 pub(crate) struct Condition {
-    pub root: Node,
-    /// See [`Node::ranks`].
+    pub root: ConditionNode,
+    /// See [`ConditionNode::ranks`].
     pub ranks: bool,
     /// The words of the query, in the order of the frequencies in
     /// [`TermStatistics`](crate::TermStatistics).
@@ -37,7 +37,7 @@ impl Condition {
 }
 
 #[derive(Debug)]
-pub(crate) enum Node {
+pub(crate) enum ConditionNode {
     All,
     /// A tag, a range or a missing field: the document has one of these terms.
     Terms(TermSet),
@@ -55,15 +55,15 @@ pub(crate) enum Node {
         fields: Vec<usize>,
         words: Vec<Vec<u8>>,
     },
-    And(Vec<Node>, Proximity),
-    Or(Vec<Node>),
-    Not(Box<Node>),
+    And(Vec<ConditionNode>, Proximity),
+    Or(Vec<ConditionNode>),
+    Not(Box<ConditionNode>),
     /// Matches every document, and adds to the score of those that match the inner node.
-    Optional(Box<Node>),
-    Weighted(f64, Box<Node>),
+    Optional(Box<ConditionNode>),
+    Weighted(f64, Box<ConditionNode>),
 }
 
-impl Node {
+impl ConditionNode {
     pub const NOTHING: Self = Self::Or(Vec::new());
 
     /// Whether the node scores its matches. Otherwise it only filters them.

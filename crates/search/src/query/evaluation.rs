@@ -8,7 +8,7 @@ use std::task::{Poll, ready};
 
 use smallvec::SmallVec;
 
-use super::condition::{Condition, Node, Proximity, TermCursor, TermSet};
+use super::condition::{Condition, ConditionNode, Proximity, TermCursor, TermSet};
 use super::placement::Placement;
 use super::score::{Lengths, Scoring};
 use crate::budget::Budget;
@@ -33,13 +33,13 @@ pub(crate) struct Evaluation<'a> {
     pub document: LazyDocument<'a>,
     /// Whether the postings have shown that the document matches.
     pub is_certain: bool,
-    pub progress: &'a mut Progress,
+    pub progress: &'a mut EvaluationState,
     pub budget: Budget,
 }
 
 /// What an [`Evaluation`] keeps from one slice to the next.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct EvaluationState {
     /// The root's is the last.
     frames: Vec<Frame>,
     /// The distance of each vector clause that the document has matched, after the clause's
@@ -57,7 +57,7 @@ struct Frame {
     placement: Option<Box<Placement>>,
 }
 
-impl Progress {
+impl EvaluationState {
     pub fn distance(&self, clause: usize) -> Option<f64> {
         self.distances.iter().find(|(matched, _)| *matched == clause).map(|(_, distance)| *distance)
     }
@@ -101,22 +101,24 @@ impl Evaluation<'_> {
         vectors
     }
 
-    fn node(&mut self, node: &Node, term_score: f64) -> Poll<Option<f64>> {
+    fn node(&mut self, node: &ConditionNode, term_score: f64) -> Poll<Option<f64>> {
         self.budget.spend(5);
         match node {
-            Node::All => Poll::Ready(Some(term_score)),
-            Node::Terms(terms) => self.has_any(terms).map(|found| found.then_some(term_score)),
-            Node::Word(word) => self.word(*word),
-            Node::Within { clause, radius } => Poll::Ready(self.distance_within(*clause, *radius).map(|_| 0.0)),
-            Node::Keys(keys) => Poll::Ready(keys.contains(self.key).then_some(0.0)),
-            Node::Wording { fields, words } => Poll::Ready(self.has_wording(fields, words).then_some(0.0)),
-            Node::And(children, proximity) => {
+            ConditionNode::All => Poll::Ready(Some(term_score)),
+            ConditionNode::Terms(terms) => self.has_any(terms).map(|found| found.then_some(term_score)),
+            ConditionNode::Word(word) => self.word(*word),
+            ConditionNode::Within { clause, radius } => {
+                Poll::Ready(self.distance_within(*clause, *radius).map(|_| 0.0))
+            }
+            ConditionNode::Keys(keys) => Poll::Ready(keys.contains(self.key).then_some(0.0)),
+            ConditionNode::Wording { fields, words } => Poll::Ready(self.has_wording(fields, words).then_some(0.0)),
+            ConditionNode::And(children, proximity) => {
                 self.resume(|this, frame| this.intersection(children, *proximity, term_score, frame))
             }
-            Node::Or(children) => self.resume(|this, frame| this.union(children, term_score, frame)),
-            Node::Not(inner) => self.node(inner, term_score).map(|score| score.is_none().then_some(0.0)),
-            Node::Optional(inner) => self.node(inner, BOOST_SCORE).map(|score| score.or(Some(0.0))),
-            Node::Weighted(weight, inner) => {
+            ConditionNode::Or(children) => self.resume(|this, frame| this.union(children, term_score, frame)),
+            ConditionNode::Not(inner) => self.node(inner, term_score).map(|score| score.is_none().then_some(0.0)),
+            ConditionNode::Optional(inner) => self.node(inner, BOOST_SCORE).map(|score| score.or(Some(0.0))),
+            ConditionNode::Weighted(weight, inner) => {
                 self.node(inner, BOOST_SCORE).map(|score| score.map(|score| weight * score))
             }
         }
@@ -134,7 +136,7 @@ impl Evaluation<'_> {
 
     fn intersection(
         &mut self,
-        children: &[Node],
+        children: &[ConditionNode],
         proximity: Proximity,
         term_score: f64,
         frame: &mut Frame,
@@ -157,7 +159,7 @@ impl Evaluation<'_> {
         placement.step(&self.condition.words, self.record, &mut self.budget).map(|is_near| is_near.then_some(sum))
     }
 
-    fn union(&mut self, children: &[Node], term_score: f64, frame: &mut Frame) -> Poll<Option<f64>> {
+    fn union(&mut self, children: &[ConditionNode], term_score: f64, frame: &mut Frame) -> Poll<Option<f64>> {
         let needs_all = self.scoring.is_some() || !self.condition.vectors.is_empty();
         while let Some(child) = children.get(frame.next_child) {
             let Poll::Ready(score) = self.node(child, term_score) else { return Poll::Pending };

@@ -19,8 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use builder::{Builder, QueryOptions};
-pub(crate) use condition::{Condition, Node, Proximity, Span, TermCursor, TermSet, Test, VectorClause};
-pub(crate) use evaluation::{BOOST_SCORE, Evaluation, FILTER_SCORE, Progress};
+pub(crate) use condition::{Condition, ConditionNode, Proximity, Span, TermCursor, TermSet, Test, VectorClause};
+pub(crate) use evaluation::{BOOST_SCORE, Evaluation, EvaluationState, FILTER_SCORE};
 pub use hybrid::HybridQuery;
 pub use score::TermStatistics;
 pub(crate) use score::{Lengths, Scorer, Scoring};
@@ -138,10 +138,10 @@ impl Query {
     /// the query's only word, the word's rarity scales all scores alike, and the order needs no
     /// count.
     pub(crate) fn counted_words(&self) -> &[TermSet] {
-        fn is_conjunction(node: &Node) -> bool {
+        fn is_conjunction(node: &ConditionNode) -> bool {
             match node {
-                Node::And(children, _) => children.iter().all(is_conjunction),
-                Node::Word(_) | Node::Terms(_) | Node::All => true,
+                ConditionNode::And(children, _) => children.iter().all(is_conjunction),
+                ConditionNode::Word(_) | ConditionNode::Terms(_) | ConditionNode::All => true,
                 _ => false,
             }
         }
@@ -239,7 +239,7 @@ impl<'a> Common<'a> {
     fn condition(
         &mut self,
         definition: &Definition,
-        filters: impl Fn(&mut Builder<'_>) -> Result<Vec<Node>>,
+        filters: impl Fn(&mut Builder<'_>) -> Result<Vec<ConditionNode>>,
     ) -> Result<Condition> {
         match self.condition_in_dialect(definition, &filters) {
             Err(_) if !self.has_dialect && mentions_nearest(self.text) => {
@@ -253,13 +253,13 @@ impl<'a> Common<'a> {
     fn condition_in_dialect(
         &self,
         definition: &Definition,
-        filters: impl Fn(&mut Builder<'_>) -> Result<Vec<Node>>,
+        filters: impl Fn(&mut Builder<'_>) -> Result<Vec<ConditionNode>>,
     ) -> Result<Condition> {
         let mut builder = Builder::new(definition, &self.options);
         let (mut root, nearest) = parser::parse(self.text, &mut builder)?;
         let filters = filters(&mut builder)?;
         if !filters.is_empty() {
-            root = Node::And(filters.into_iter().chain([root]).collect(), Proximity::default());
+            root = ConditionNode::And(filters.into_iter().chain([root]).collect(), Proximity::default());
         }
         builder::reorder(&mut root);
         Ok(builder.finish(root, nearest))

@@ -12,7 +12,7 @@
 
 use super::builder::{Builder, Forms, intersection, union};
 use super::clauses::Clauses;
-use super::condition::{Nearest, Node};
+use super::condition::{ConditionNode, Nearest};
 use crate::error::Result;
 use crate::scanner::Scanner;
 use crate::text::is_word_byte;
@@ -20,14 +20,14 @@ use crate::text::is_word_byte;
 /// The positions of the text fields that words are looked for in.
 type Fields<'a> = &'a [usize];
 
-pub(super) fn parse(text: &[u8], builder: &mut Builder<'_>) -> Result<(Node, Option<Nearest>)> {
+pub(super) fn parse(text: &[u8], builder: &mut Builder<'_>) -> Result<(ConditionNode, Option<Nearest>)> {
     let fields = builder.default_fields();
     let is_dialect_1 = builder.options.dialect == 1;
     let mut parser = Parser { scanner: Scanner::new(text)?, builder, is_dialect_1 };
     if parser.peek().is_none() {
-        return Ok((Node::NOTHING, None));
+        return Ok((ConditionNode::NOTHING, None));
     }
-    let root = parser.expression(&fields)?.unwrap_or(Node::NOTHING);
+    let root = parser.expression(&fields)?.unwrap_or(ConditionNode::NOTHING);
     let nearest = (!is_dialect_1 && parser.scanner.eat("=>")).then(|| parser.clauses().nearest()).transpose()?;
     if parser.peek().is_some() { Err(parser.scanner.error()) } else { Ok((root, nearest)) }
 }
@@ -70,7 +70,7 @@ impl<'a, 'b> Parser<'a, 'b> {
         !matches!(self.peek(), None | Some(b')' | b'|' | b'='))
     }
 
-    fn expression(&mut self, fields: Fields<'_>) -> Result<Option<Node>> {
+    fn expression(&mut self, fields: Fields<'_>) -> Result<Option<ConditionNode>> {
         if self.is_dialect_1 {
             self.sequence(|parser| parser.alternatives(|parser| parser.operand(fields)), Self::has_operand)
         } else {
@@ -81,9 +81,9 @@ impl<'a, 'b> Parser<'a, 'b> {
     /// The intersection of one item and of those that follow while `continues` holds.
     fn sequence(
         &mut self,
-        item: impl Fn(&mut Self) -> Result<Option<Node>>,
+        item: impl Fn(&mut Self) -> Result<Option<ConditionNode>>,
         continues: impl Fn(&mut Self) -> bool,
-    ) -> Result<Option<Node>> {
+    ) -> Result<Option<ConditionNode>> {
         let mut nodes = Vec::from_iter(item(self)?);
         while continues(self) {
             nodes.extend(item(self)?);
@@ -91,7 +91,10 @@ impl<'a, 'b> Parser<'a, 'b> {
         Ok(intersection(nodes, self.builder.options.proximity))
     }
 
-    fn alternatives(&mut self, item: impl Fn(&mut Self) -> Result<Option<Node>>) -> Result<Option<Node>> {
+    fn alternatives(
+        &mut self,
+        item: impl Fn(&mut Self) -> Result<Option<ConditionNode>>,
+    ) -> Result<Option<ConditionNode>> {
         let mut nodes = Vec::from_iter(item(self)?);
         while self.eat("|") {
             nodes.extend(item(self)?);
@@ -100,7 +103,7 @@ impl<'a, 'b> Parser<'a, 'b> {
     }
 
     /// An operand with its attributes.
-    fn operand(&mut self, fields: Fields<'_>) -> Result<Option<Node>> {
+    fn operand(&mut self, fields: Fields<'_>) -> Result<Option<ConditionNode>> {
         self.scanner.descend()?;
         let first_word = self.builder.word_count();
         let mut node = self.bare_operand(fields)?;
@@ -111,7 +114,7 @@ impl<'a, 'b> Parser<'a, 'b> {
         Ok(node)
     }
 
-    fn bare_operand(&mut self, fields: Fields<'_>) -> Result<Option<Node>> {
+    fn bare_operand(&mut self, fields: Fields<'_>) -> Result<Option<ConditionNode>> {
         let first = self.peek();
         if !self.is_dialect_1
             && let Some(glob) = self.clauses().quoted_affix()
@@ -125,8 +128,8 @@ impl<'a, 'b> Parser<'a, 'b> {
                 self.scanner.expect(")")?;
                 Ok(node)
             }
-            Some(b'-') if !self.has_numeral() => Ok(self.prefixed(fields)?.map(Node::Not)),
-            Some(b'~') => Ok(self.prefixed(fields)?.map(Node::Optional)),
+            Some(b'-') if !self.has_numeral() => Ok(self.prefixed(fields)?.map(ConditionNode::Not)),
+            Some(b'~') => Ok(self.prefixed(fields)?.map(ConditionNode::Optional)),
             Some(b'@') => self.field_operand(),
             Some(b'"' | b'\'') => {
                 let text = self.scanner.quoted()?;
@@ -168,7 +171,7 @@ impl<'a, 'b> Parser<'a, 'b> {
     }
 
     /// What follows a `-` or a `~`.
-    fn prefixed(&mut self, fields: Fields<'_>) -> Result<Option<Box<Node>>> {
+    fn prefixed(&mut self, fields: Fields<'_>) -> Result<Option<Box<ConditionNode>>> {
         let ends: &[u8] = if self.scanner.rest().starts_with(b"-") { b"-~\"" } else { b"~\"" };
         self.scanner.offset += 1;
         self.builder.count(1, 0)?;
@@ -183,7 +186,7 @@ impl<'a, 'b> Parser<'a, 'b> {
         Ok(node.map(Box::new))
     }
 
-    fn field_operand(&mut self) -> Result<Option<Node>> {
+    fn field_operand(&mut self) -> Result<Option<ConditionNode>> {
         let mut names = vec![self.clauses().field_name()?];
         while self.scanner.eat_adjacent("|") {
             self.builder.count(1, 0)?;

@@ -2,7 +2,7 @@
 
 use std::task::{Poll, ready};
 
-use super::condition::{Node, Proximity, TermCursor, TermSet};
+use super::condition::{ConditionNode, Proximity, TermCursor, TermSet};
 use crate::budget::Budget;
 use crate::record::{self, Record};
 
@@ -40,12 +40,14 @@ struct Positions {
 }
 
 impl Placement {
-    pub fn new(children: &[Node], proximity: Proximity) -> Self {
-        fn add_words(node: &Node, child: usize, words: &mut Vec<(usize, usize)>) {
+    pub fn new(children: &[ConditionNode], proximity: Proximity) -> Self {
+        fn add_words(node: &ConditionNode, child: usize, words: &mut Vec<(usize, usize)>) {
             match node {
-                Node::Word(word) => words.push((child, *word)),
-                Node::And(nodes, _) | Node::Or(nodes) => nodes.iter().for_each(|node| add_words(node, child, words)),
-                Node::Weighted(_, inner) => add_words(inner, child, words),
+                ConditionNode::Word(word) => words.push((child, *word)),
+                ConditionNode::And(nodes, _) | ConditionNode::Or(nodes) => {
+                    nodes.iter().for_each(|node| add_words(node, child, words))
+                }
+                ConditionNode::Weighted(_, inner) => add_words(inner, child, words),
                 _ => {}
             }
         }

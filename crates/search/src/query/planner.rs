@@ -8,7 +8,9 @@ use super::Condition;
 use crate::definition::{Definition, FieldType, KeyType};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::MAX_PROPERTIES;
-use crate::pipeline::{End, Expression, Input, Missing, Origin, Plan, Property, Reducer, SortKey, Stage, Step, Usage};
+use crate::pipeline::{
+    End, Expression, Input, Missing, Origin, Plan, Property, Reducer, RowStep, SortKey, Stage, Usage,
+};
 
 pub(super) const KEY_PROPERTY: &[u8] = b"__key";
 pub(super) const SCORE_PROPERTY: &[u8] = b"__score";
@@ -17,7 +19,7 @@ pub(super) struct Planner<'a> {
     definition: &'a Definition,
     plan: Plan,
     /// The steps of the stage that has no end yet.
-    steps: Vec<Step>,
+    steps: Vec<RowStep>,
     /// The columns of the current rows by name.
     properties: BTreeMap<Bytes, usize>,
     width: usize,
@@ -224,13 +226,13 @@ impl<'a> Planner<'a> {
             self.wrapped.insert(column);
         }
         self.show(name, column);
-        self.steps.push(Step::Apply { expression, column });
+        self.steps.push(RowStep::Apply { expression, column });
         Ok(())
     }
 
     pub fn filter(&mut self, text: &[u8]) -> Result<()> {
         let expression = self.expression(text)?;
-        self.steps.push(Step::Filter(expression));
+        self.steps.push(RowStep::Filter(expression));
         Ok(())
     }
 

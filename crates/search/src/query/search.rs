@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::builder::{Builder, parse_bound};
 use super::planner::Planner;
-use super::{Common, Condition, Layout, Node, Query, parse_limit, parse_projection, property_name};
+use super::{Common, Condition, ConditionNode, Layout, Query, parse_limit, parse_projection, property_name};
 use crate::arguments::{Arguments, bad_arguments, keyword};
 use crate::definition::{Definition, KeyType};
 use crate::error::{Error, Result, check_limit, printable};
@@ -82,7 +82,7 @@ fn take<'a, const N: usize>(arguments: &mut Arguments<'a>, option: &str) -> Resu
 }
 
 impl Filter<'_> {
-    fn node(&self, builder: &mut Builder<'_>) -> Result<Node> {
+    fn node(&self, builder: &mut Builder<'_>) -> Result<ConditionNode> {
         let field = |name: &[u8], type_name: &str| {
             let field = builder.definition.field(name).filter(|(_, field)| field.type_name() == type_name);
             field
@@ -99,7 +99,7 @@ impl Filter<'_> {
             }
             Self::Keys(keys) => {
                 builder.count(keys.len(), 0)?;
-                Ok(Node::Keys(keys.iter().cloned().collect()))
+                Ok(ConditionNode::Keys(keys.iter().cloned().collect()))
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::budget::Budget;
 use crate::document::{Document, LazyDocument};
 use crate::error::Result;
 use crate::pipeline::{DocumentVersion, Origin, Row, Sink, Usage, check_result_size};
-use crate::query::{Evaluation, Progress, Query, Scoring, TermStatistics};
+use crate::query::{Evaluation, EvaluationState, Query, Scoring, TermStatistics};
 use crate::record::Record;
 use crate::value::Value;
 
@@ -46,7 +46,7 @@ struct Suspended {
     record: Record,
     version: DocumentVersion,
     document: Option<Snapshot>,
-    progress: Progress,
+    progress: EvaluationState,
 }
 
 impl Collector {
@@ -95,7 +95,7 @@ impl Collector {
 
     /// Checks a candidate, and adds its row if it matches. The collector must not be busy.
     pub fn offer(&mut self, candidate: Candidate<'_>, document: LazyDocument<'_>, budget: &mut Budget) -> Result<()> {
-        let mut progress = Progress::default();
+        let mut progress = EvaluationState::default();
         if self.check(candidate, document, &mut progress, budget)?.is_ready() {
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl Collector {
         &mut self,
         candidate: Candidate<'_>,
         document: LazyDocument<'_>,
-        progress: &mut Progress,
+        progress: &mut EvaluationState,
         budget: &mut Budget,
     ) -> Result<Poll<()>> {
         let query = &*self.query;

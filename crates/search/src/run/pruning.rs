@@ -10,7 +10,7 @@ use crate::budget::Budget;
 use crate::error::Result;
 use crate::index::{Batch, Bounder, ScoreBound, Walk};
 use crate::offsets::Offsets;
-use crate::pipeline::{End, Expression, Origin, Sink, Step};
+use crate::pipeline::{End, Expression, Origin, RowStep, Sink};
 use crate::query::Query;
 use crate::value::Value;
 
@@ -32,7 +32,7 @@ impl Pruning {
         let stage = &query.plan.stages[0];
         let End::Arrange { keys, .. } = &stage.end else { return Self::Off };
         // Any other step may drop the row, or fail on it.
-        let only_copies = |step: &Step| matches!(step, Step::Apply { expression: Expression::Property(_), .. });
+        let only_copies = |step: &RowStep| matches!(step, RowStep::Apply { expression: Expression::Property(_), .. });
         let has_surplus = walk.candidates() > stage.end.capacity() as u64;
         if !walk.is_exact() || !has_surplus || !stage.steps.iter().all(only_copies) {
             return Self::Off;

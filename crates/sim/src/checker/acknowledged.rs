@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use super::{Checker, Fact, ReplicaView};
 use crate::clock::Time;
 use keyval_control::dictionary::TAKE_OVER_JUMP;
-use keyval_machines::store::Progress;
 use keyval_messages::ownership::Chain;
+use keyval_store::store::Progress;
 use keyval_types::{Epoch, Generation, RangeId, Sequence};
 
 /// Checks that every serving replica has every acknowledged write.

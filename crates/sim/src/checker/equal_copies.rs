@@ -78,8 +78,8 @@ fn describe_difference(chain: &Chain, copies: &[ReplicaView]) -> Option<String> 
 mod tests {
     use super::super::same_dictionary::tests::{dictionary, published};
     use super::*;
-    use keyval_machines::store::Progress;
     use keyval_messages::ownership::{Replica, ReplicaState};
+    use keyval_store::store::Progress;
     use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Sequence};
 
     fn copy(node: u64, applied: u64, clean: u64, digest: u64) -> ReplicaView {

@@ -81,7 +81,7 @@ mod tests {
     use super::super::same_dictionary::tests::dictionary;
     use super::*;
     use keyval_control::dictionary::Dictionary;
-    use keyval_machines::store::Progress;
+    use keyval_store::store::Progress;
     use keyval_types::{Incarnation, NodeId, Sequence};
 
     #[test]

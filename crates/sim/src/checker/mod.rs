@@ -69,10 +69,10 @@ use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_control::history::History;
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::store::Progress;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::election::{ElectionMessage, Recovered};
 use keyval_messages::ownership::Chain;
+use keyval_store::store::Progress;
 use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
 pub use crate::deprecated::checker::*;

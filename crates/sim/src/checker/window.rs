@@ -75,7 +75,7 @@ impl ArchiveWindow {
 mod tests {
     use super::super::same_dictionary::tests::dictionary;
     use super::*;
-    use keyval_machines::store::Archiving;
+    use keyval_store::store::Archiving;
     use keyval_types::Stamp;
 
     #[test]

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::intents;
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::cuts;
 use keyval_messages::changes::read_all;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::shard_log::{Cursor, LogRequest, LogWrites, LoggedWrites, ShardPosition};
+use keyval_store::cuts;
 use keyval_types::{RangeId, ShardId, Stamp};
 
 /// The client ends after this many rounds of requests.
@@ -28,7 +28,7 @@ enum Stage {
 
 /// What the replies to a round have led to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum RoundOutcome {
     Continues,
     /// The copies are as of a cut.
     AtCut,
@@ -91,10 +91,10 @@ impl BackupLog {
     }
 
     /// Takes one reply for each request.
-    pub fn receive(&mut self, replies: &[Reply]) -> Progress {
+    pub fn receive(&mut self, replies: &[Reply]) -> RoundOutcome {
         let positions = || replies.iter().map(cuts::decode).collect::<Vec<Option<ShardPosition>>>();
         match std::mem::replace(&mut self.stage, Stage::Holding(Vec::new())) {
-            _ if self.rounds > MAX_ROUNDS => return Progress::Ended,
+            _ if self.rounds > MAX_ROUNDS => return RoundOutcome::Ended,
             Stage::Holding(mut first) => {
                 first.extend(positions());
                 self.stage =
@@ -104,7 +104,7 @@ impl BackupLog {
                 let cut = cuts::combine(0, first, &positions());
                 let stamps: BTreeMap<RangeId, Stamp> = cut.stamps.into_iter().collect();
                 if cut.range_count > self.copies.len() {
-                    return Progress::Ended;
+                    return RoundOutcome::Ended;
                 }
                 if stamps.len() == self.copies.len() {
                     self.stage = Stage::Reading(stamps);
@@ -114,20 +114,20 @@ impl BackupLog {
                 let mut has_advanced = false;
                 for writes in replies.iter().filter_map(cuts::decode::<LogWrites>) {
                     if !writes.overrun.is_empty() {
-                        return Progress::Ended;
+                        return RoundOutcome::Ended;
                     }
                     has_advanced |= !writes.writes.is_empty();
                     self.apply(writes);
                 }
                 if cut.values().zip(&self.copies).all(|(wanted, (_, stamp, _))| wanted == stamp) {
-                    return Progress::AtCut;
+                    return RoundOutcome::AtCut;
                 }
                 if has_advanced {
                     self.stage = Stage::Reading(cut);
                 }
             }
         }
-        Progress::Continues
+        RoundOutcome::Continues
     }
 
     fn apply(&mut self, reply: LogWrites) {

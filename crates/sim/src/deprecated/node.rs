@@ -6,8 +6,6 @@ use keyval_control::deprecated::machine_io::{ElectionInput, HeartbeatInput, Owne
 use keyval_control::election::Published;
 use keyval_control::history::History;
 use keyval_control::joining;
-use keyval_machines::deprecated::{router, store_io};
-use keyval_machines::store;
 use keyval_messages::archive::Record;
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::election::{JournalWrite, Recovered};
@@ -17,6 +15,8 @@ use keyval_messages::ownership::{Chain, Command, MeshSettings};
 use keyval_messages::peer::{Lane, PeerMessage};
 use keyval_messages::pubsub::Announcement;
 use keyval_messages::status::Verification;
+use keyval_store::deprecated::{router, store_io};
+use keyval_store::store;
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Now, RangeId};
 use keyval_wire::legacy;
 

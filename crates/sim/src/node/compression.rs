@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keyval_engine::keyspace::compression::Sizes;
-use keyval_machines::store::Store;
-use keyval_machines::store::compression::testing::compress_at_random;
+use keyval_store::store::Store;
+use keyval_store::store::compression::testing::compress_at_random;
 use keyval_types::Instant;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use keyval_control::{election, heartbeat, joining, ownership};
-use keyval_machines::{router, store};
 use keyval_messages::events::Event;
 use keyval_messages::node::{ControlMessage, NodeMessage};
+use keyval_store::{router, store};
 use keyval_types::{Incarnation, NodeId};
 
 use super::{Node, NodeInput, Output};

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use keyval_control::heartbeat;
 use keyval_control::service::{self, ServiceMonitor};
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::direct::MAX_REPLY_LOG_BYTES;
-use keyval_machines::store::{Handoff, Input, Limits, Progress, Store};
 use keyval_messages::chain::Change;
 use keyval_messages::node::HealthProblem;
+use keyval_store::direct::MAX_REPLY_LOG_BYTES;
+use keyval_store::store::{Handoff, Input, Limits, Progress, Store};
 use keyval_types::{Instant, RangeId};
 
 use super::compression::RandomCompression;

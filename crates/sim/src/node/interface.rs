@@ -7,8 +7,6 @@ use keyval_control::election::Published;
 use keyval_control::history::History;
 use keyval_control::{election, heartbeat, joining, ownership};
 use keyval_faults::sites::SiteState;
-use keyval_machines::store::Limits;
-use keyval_machines::{router, store};
 use keyval_messages::archive::Record;
 use keyval_messages::election::JournalWrite;
 use keyval_messages::events::Event;
@@ -19,6 +17,8 @@ use keyval_messages::pubsub::Announcement;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_messages::status::Verification;
+use keyval_store::store::Limits;
+use keyval_store::{router, store};
 use keyval_types::{MeshId, NodeId, RangeId};
 
 use super::control::Proposal;

@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 use super::worker::{Origin, WorkerInput};
 use super::{BatchCommand, BatchSource, Node, NodeInput, Output, PendingBatch};
 use keyval_control::{heartbeat, ownership};
-use keyval_machines::router::raw::{RawEffect, RawInput};
-use keyval_machines::{router, store};
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::heartbeat::FailureReason;
@@ -16,6 +14,8 @@ use keyval_messages::request::RangeOperation;
 use keyval_messages::request::{Outcome, RangeRequest, RelayMessage};
 use keyval_messages::response::Rejection;
 use keyval_pipeline::Bundle;
+use keyval_store::router::raw::{RawEffect, RawInput};
+use keyval_store::{router, store};
 use keyval_types::{NodeId, RangeId};
 
 /// The requests that belong to cross-range transactions, or to cross-range reads without locks.

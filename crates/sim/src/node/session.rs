@@ -4,20 +4,20 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use keyval_commands::transaction::{Routing, Step, Transaction};
-use keyval_commands::view::{ConnectionState, PortKind, View};
-use keyval_commands::{self as commands, Layout, Plan, Planner, Planning, Reach, Route, Runs, Spec, Work};
 use keyval_control::dictionary::Dictionary;
+use keyval_dispatch::transaction::{Routing, Step, Transaction};
+use keyval_dispatch::view::{ConnectionState, PortKind, View};
+use keyval_dispatch::{self as commands, Layout, Plan, Planner, Planning, Reach, Route, Runs, Spec, Work};
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_machines::direct::{ClientOptions, DirectTransaction};
-use keyval_machines::store::Store;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::request::requests_of;
 use keyval_pipeline::{Context, Host, Observed, Ordering, Pipeline, Shards, Summary, Turn, WorkerState};
 use keyval_resp::{self as resp, Limits, Parser, Protocol};
+use keyval_store::direct::{ClientOptions, DirectTransaction};
+use keyval_store::store::Store;
 use keyval_types::{Address, Database, Instant, RangeId};
 
 /// The reply to a blocking command that has not popped directly. Its client then drives the command's state machine.

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_commands::Layout;
-use keyval_commands::view::{Identity, PortKind, View};
 use keyval_control::dictionary::Dictionary;
+use keyval_dispatch::Layout;
+use keyval_dispatch::view::{Identity, PortKind, View};
 use keyval_engine::commands::Call;
-use keyval_machines::coordinator::batches_of;
-use keyval_machines::direct::{ClientOptions, DirectCall, Execution};
-use keyval_machines::router::raw::{RawCommands, RawInput, RawLists};
-use keyval_machines::{router, store};
 use keyval_messages::batch::{BatchMessage, CommandBatch};
 use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::response::Response;
-use keyval_pipeline::{Bundle, Meter, Shards, Step, Turn, WorkerState, planning_dictionary};
+use keyval_pipeline::{Bundle, Meter, PipelineStep, Shards, Turn, WorkerState, planning_dictionary};
+use keyval_store::coordinator::batches_of;
+use keyval_store::direct::{ClientOptions, DirectCall, Execution};
+use keyval_store::router::raw::{RawCommands, RawInput, RawLists};
+use keyval_store::{router, store};
 use keyval_types::{Database, Eviction, Instant, NodeId, Now, RangeId};
 
 use super::session::{Connection, Dispatch, Ran, Session};
@@ -233,9 +233,9 @@ impl Node {
         }
     }
 
-    fn perform_step(&mut self, (worker, id): (usize, u64), session: &mut Session, step: Step, now: Now) {
+    fn perform_step(&mut self, (worker, id): (usize, u64), session: &mut Session, step: PipelineStep, now: Now) {
         match step {
-            Step::Queue(mut list) => {
+            PipelineStep::Queue(mut list) => {
                 list.session = id;
                 self.workers[worker].gathered.push(list);
                 if self.setup.luck.is_any_enabled() {
@@ -244,13 +244,13 @@ impl Node {
                     self.submit_gathered(worker);
                 }
             }
-            Step::Refused { .. } => {}
-            Step::Block(_) => session.must_block = true,
-            Step::Replan(pause) => {
+            PipelineStep::Refused { .. } => {}
+            PipelineStep::Block(_) => session.must_block = true,
+            PipelineStep::Replan(pause) => {
                 session.replan_at = Some(now.instant + pause);
                 self.workers[worker].check_by(now.instant + pause);
             }
-            Step::Submit(requests) => {
+            PipelineStep::Submit(requests) => {
                 self.routes.routed += 1;
                 let (passes_on, reads_here) = (session.client.forwards, session.client.replica_reads);
                 self.post(NodeInput::Router(router::Input::Submit {

@@ -16,12 +16,12 @@ use keyval_control::groups::GroupChange;
 use keyval_control::heartbeat;
 use keyval_control::spread::Spread;
 use keyval_engine::commands::groups::GroupOrigin;
-use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::node::{LivenessMessage, MeshOrder};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, Role};
 use keyval_messages::peer::Lane;
+use keyval_store::store::{Archiving, Limits};
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, SLOTS, Timing, Version};
 
 /// The largest wall clock jump that a scenario may ask for.

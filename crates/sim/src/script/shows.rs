@@ -8,10 +8,10 @@ use super::{Arguments, Scenario, find_host};
 use crate::clock::Time;
 use crate::node::Node;
 use crate::world::{HostState, World};
-use keyval_machines::store::Store;
 use keyval_messages::node::Forecast;
 use keyval_messages::ownership::{Chain, ReplicaState};
 use keyval_messages::status::{ComparisonResult, Verification};
+use keyval_store::store::Store;
 use keyval_types::RangeId;
 
 /// Runs `show` or `head`. Returns None for any other command.

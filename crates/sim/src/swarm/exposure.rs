@@ -3,7 +3,7 @@
 
 use keyval_control::spread::Spread;
 use keyval_faults::planted::Bug;
-use keyval_machines::store::Archiving;
+use keyval_store::store::Archiving;
 use keyval_types::Database;
 
 use super::Options;
@@ -30,7 +30,7 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         ReaderForgotten => has_focus(Focus::Failover) && plan.reads_anywhere,
         NeverRewound | PatchIgnored => plan.focus.is_none() && !plan.upgrades,
         OldCopyDropped => plan.focus.is_none() && !plan.upgrades && plan.memory == usize::MAX,
-        WrongDictionary => plan.compresses && plan.memory == usize::MAX,
+        WrongCodebook => plan.compresses && plan.memory == usize::MAX,
         TermsAtOnce => plan.changes_settings,
         OrderChanged | OtherLife | LoadingServes | GapApplied | StampBySequence | EarlyAck | HeadIsClean
         | DirtyRead | LeaseSeenBefore | WaitingUnleased | LeaseFromArrival | PromiseForgotten | ParkedNumbers

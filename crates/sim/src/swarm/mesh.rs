@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use keyval_machines::store::Limits;
 use keyval_messages::ownership::ReplicationMode::{Command, Value};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Role};
+use keyval_store::store::Limits;
 use keyval_types::{Database, Eviction, Timing, Version};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;

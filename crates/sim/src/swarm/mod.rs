@@ -43,7 +43,7 @@ use super::network::Host;
 use super::trace::{TraceEntry, TraceLevel};
 use super::world::World;
 pub use exposure::is_likely_to_expose;
-use keyval_machines::store::Archiving;
+use keyval_store::store::Archiving;
 use keyval_types::{Database, FeatureLevel};
 use nemesis::Nemesis;
 pub use nemesis::{Fault, all_faults};

@@ -187,8 +187,8 @@ pub(super) fn check_size_during_a_move(world: &mut World) {
 #[cfg(test)]
 mod tests {
     use keyval_faults::planted::{Bug, plant_in_thread};
-    use keyval_machines::store::{Archiving, Limits};
     use keyval_messages::ownership::MeshSettings;
+    use keyval_store::store::{Archiving, Limits};
     use rand::SeedableRng;
     use rand_chacha::ChaCha8Rng;
 

@@ -8,8 +8,8 @@ use rand::seq::SliceRandom;
 use super::World;
 use super::nemesis::{Nemesis, Undo};
 use crate::network::Host;
-use keyval_machines::store::Archiving;
 use keyval_messages::ownership::Order;
+use keyval_store::store::Archiving;
 use keyval_types::NodeId;
 
 /// Operator commands may be lost, so they are repeated at this interval.

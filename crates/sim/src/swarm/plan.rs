@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use keyval_control::spread::Spread;
-use keyval_machines::store::Archiving;
+use keyval_store::store::Archiving;
 use keyval_types::Database;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;

@@ -7,9 +7,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use keyval_machines::store::Archiving;
 use keyval_messages::client::Reply;
 use keyval_messages::peer::Lane;
+use keyval_store::store::Archiving;
 use keyval_types::RangeId;
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use keyval_machines::inspection::{has_memory_limit, is_divergent, keeps_shard};
-use keyval_machines::store::Store;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::node::NodeMessage;
+use keyval_store::inspection::{has_memory_limit, is_divergent, keeps_shard};
+use keyval_store::store::Store;
 use keyval_types::{Epoch, NodeId, RangeId, Stamp};
 
 use super::World;

@@ -7,9 +7,9 @@ use super::requests::reply_of;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::{self, Published};
 use keyval_control::history::History;
-use keyval_machines::store::Archiving;
 use keyval_messages::events;
 use keyval_messages::ownership::{Cause, Chain};
+use keyval_store::store::Archiving;
 use keyval_types::{Now, RangeId};
 
 use super::{Event, WatchAction, World};

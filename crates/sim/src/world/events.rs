@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use keyval_control::joining;
-use keyval_machines::router;
-use keyval_machines::store::Lookup;
 use keyval_messages::joining::JoinAnswer;
+use keyval_store::router;
+use keyval_store::store::Lookup;
 use keyval_types::RangeId;
 
 use super::{RequestOutcome, World};

@@ -17,12 +17,12 @@ use crate::node::{CommanderDuties, Node, NodeInput, Output, Setup};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election;
 use keyval_faults::sites::SiteState;
-use keyval_machines::store::{self, Archiving, Limits};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
 use keyval_messages::election::{JournalWrite, Recovered};
 use keyval_messages::events;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
+use keyval_store::store::{self, Archiving, Limits};
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, RangeId};
 use keyval_wire::codec;
 

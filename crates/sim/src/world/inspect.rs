@@ -9,8 +9,8 @@ use crate::network::{Host, MAX_FRAMES};
 use crate::node::Node;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::keyspace::{Keyspace, Ledger};
-use keyval_machines::store::Progress;
 use keyval_messages::ownership::{Chain, MeshSettings};
+use keyval_store::store::Progress;
 use keyval_types::{NodeId, Now, RangeId, Term};
 
 /// Identifies the node that currently acts as commander.

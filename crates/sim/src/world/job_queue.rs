@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::requests::response_of;
 use bytes::Bytes;
-use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId};
-use keyval_commands::view::PortKind;
-use keyval_machines::Machine;
+use keyval_dispatch::blocking::{BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId};
+use keyval_dispatch::view::PortKind;
 use keyval_messages::client::Reply;
 use keyval_messages::client::Request;
 use keyval_messages::request::{BlockingStep, RangeOperation};
 use keyval_resp as resp;
+use keyval_store::Machine;
 use keyval_types::{Address, Generation, Instant};
 use rand::Rng;
 

@@ -242,7 +242,7 @@ impl World {
             }
             Notification::NotSent { peer, carries, .. } => {
                 for id in carries {
-                    let input = keyval_machines::router::Input::NotSent { peer, id };
+                    let input = keyval_store::router::Input::NotSent { peer, id };
                     node.take_input(NodeInput::Router(input), now, &mut out);
                 }
             }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_commands::view::PortKind;
 use keyval_control::dictionary::Dictionary;
-use keyval_machines::exactly_once;
+use keyval_dispatch::view::PortKind;
 use keyval_pipeline::Ordering;
+use keyval_store::exactly_once;
 use keyval_types::{Eviction, Generation, Incarnation, NodeId, RangeId};
 use rand::Rng;
 use rand::seq::IteratorRandom;

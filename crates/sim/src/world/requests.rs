@@ -13,15 +13,15 @@ use crate::client::{Client, HistoryEntry, Workload, chance};
 use crate::clock::Time;
 use crate::network::{Host, between};
 use crate::node::{Connection, NodeInput};
-use keyval_commands::view::PortKind;
 use keyval_control::ownership;
-use keyval_machines::router;
+use keyval_dispatch::view::PortKind;
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::status::Verification;
 use keyval_pipeline::Ordering;
+use keyval_store::router;
 use keyval_types::{Database, RangeId};
 
 /// The outcome of a request.

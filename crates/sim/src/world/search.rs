@@ -13,11 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_control::indexes::{IndexChange, IndexEdit, StoredIndex};
 use keyval_engine::documents::parse_definition;
-use keyval_machines::search::protocol::QueryText;
-use keyval_machines::search::{Assembly, MeshSearch, Round, ShardLayout, Step, find_divergence};
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_search::{Budget, Protocol, Query, QueryKind, Reply as Found};
+use keyval_store::search::protocol::QueryText;
+use keyval_store::search::{Assembly, MeshSearch, Round, SearchStep, ShardLayout, find_divergence};
 use keyval_types::{FeatureLevel, Generation};
 use rand::Rng;
 
@@ -238,13 +238,13 @@ impl World {
         let is_alive = self.places[search.host.0].process == search.process;
         let Some(dictionary) = self.dictionary(search.host).filter(|_| is_alive) else { return };
         match search.machine.advance(dictionary) {
-            Step::Send(requests) => {
+            SearchStep::Send(requests) => {
                 let parts = requests.len();
                 let request = self.submit(search.host, Payload::Requests(requests), Requester::Nobody, TIMEOUT);
                 self.searches.search = Some(Search { request: Some((request, parts)), ..search });
             }
-            Step::Finish(found) => self.judge_search(&search, found.parts),
-            Step::IndexChanged | Step::GroupsChanged | Step::AwaitMove => {}
+            SearchStep::Finish(found) => self.judge_search(&search, found.parts),
+            SearchStep::IndexChanged | SearchStep::GroupsChanged | SearchStep::AwaitMove => {}
         }
     }
 

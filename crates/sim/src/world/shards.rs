@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use keyval_control::dictionary::Dictionary;
-use keyval_machines::store::{Archiving, Progress};
 use keyval_messages::archive::ArchivedCopy;
+use keyval_store::store::{Archiving, Progress};
 use keyval_types::{Generation, RangeId, Stamp};
 
 use super::{HostState, World};

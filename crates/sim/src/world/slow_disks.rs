@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use keyval_control::heartbeat::{self, slow_sync_time};
-use keyval_machines::store::Archiving;
+use keyval_store::store::Archiving;
 
 use super::{Event, World};
 use crate::network::Host;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::requests::response_of;
 use bytes::Bytes;
-use keyval_commands as commands;
-use keyval_commands::Layout;
-use keyval_commands::transaction::note_relocated;
-use keyval_commands::transaction::{Continuation, Routing, Step, Transaction};
+use keyval_dispatch as commands;
+use keyval_dispatch::Layout;
+use keyval_dispatch::transaction::note_relocated;
+use keyval_dispatch::transaction::{Continuation, Routing, Step, Transaction};
 use keyval_engine::commands::cross_range::may_escape;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;

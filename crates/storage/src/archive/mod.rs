@@ -2,7 +2,7 @@
 //!
 //! [`Archive`] has three backends: [`Embedded`], [`Postgres`] and [`Memory`]. All of them pass the same tests (`tests`).
 //!
-//! `keyval_machines::chain` decides what is archived and when. The node's archive actors make the calls.
+//! `keyval_store::chain` decides what is archived and when. The node's archive actors make the calls.
 
 mod embedded;
 mod latest;

@@ -54,7 +54,7 @@ const MAX_CUT_ATTEMPTS: u32 = 10;
 const MAX_HEAD_LATENCY: Duration = Duration::from_millis(200);
 
 /// Receives progress reports during a copy.
-pub trait Progress {
+pub trait CopyObserver {
     /// Reports the number of fully copied ranges and the bytes received so far.
     fn copied(&self, ranges: usize, bytes: u64);
     /// Reports something that the user should know, such as a retry.
@@ -90,7 +90,7 @@ pub struct Copier<'a, P> {
     bytes: u64,
 }
 
-impl<'a, P: Progress> Copier<'a, P> {
+impl<'a, P: CopyObserver> Copier<'a, P> {
     /// Starts a copy, or resumes the one in `data`.
     pub fn new(connection: &'a mut Connection, data: &'a mut Data, ranges: Ranges, progress: P) -> Self {
         Self {
@@ -362,7 +362,7 @@ mod tests {
 
     struct Quiet;
 
-    impl Progress for Quiet {
+    impl CopyObserver for Quiet {
         fn copied(&self, _: usize, _: u64) {}
         fn notice(&self, _: &str) {}
     }

@@ -68,7 +68,7 @@ use keyval_types::{MeshId, RangeId};
 use serde::Serialize;
 
 use self::connection::Connection;
-use self::copying::{Copier, Progress};
+use self::copying::{Copier, CopyObserver};
 pub use self::export_writer::ExportWriter;
 use self::folder::{Data, FolderError, Manifest, Sum};
 pub use self::format::{ExportFormat, ExportOptions};
@@ -242,7 +242,7 @@ impl ProgressLine {
     }
 }
 
-impl Progress for ProgressLine {
+impl CopyObserver for ProgressLine {
     fn copied(&self, ranges: usize, bytes: u64) {
         // The ranges of key groups are found only during the copy.
         self.0.set_length(self.0.length().unwrap_or(0).max(ranges as u64));
@@ -310,7 +310,7 @@ fn capture(
     data: &mut Data,
     ranges: Ranges,
     folder: &Path,
-    progress: impl Progress,
+    progress: impl CopyObserver,
 ) -> Result<(Manifest, Duration), Failure> {
     data.include(ranges.total);
     let cut = Copier::new(connection, data, ranges, progress).run()?;

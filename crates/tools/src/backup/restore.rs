@@ -42,7 +42,7 @@ use self::plan::Plan;
 use self::policy::Policy;
 use self::selection::{Selection, Unmatched};
 use super::connection::Connection;
-use super::copying::Progress;
+use super::copying::CopyObserver;
 use super::flushed::displacement::Precautions;
 use super::flushed::{FlushChoice, Flushed, Piece, keepers};
 use super::restore_point::RestorePoint;

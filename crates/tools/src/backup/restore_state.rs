@@ -22,7 +22,7 @@ use keyval_client::ClientError;
 use keyval_control::backups::FullStatus;
 use keyval_messages::client::Reply;
 
-use self::steps::{Step, Steps};
+use self::steps::{RestoreStep, Steps};
 use super::connection::Connection;
 use super::permissions::Permissions;
 use super::state::{self, MeshState};
@@ -212,11 +212,11 @@ fn has_backup_target(connection: &mut Connection) -> Result<bool, Failure> {
 
 /// Returns what was refused, and why.
 fn run<'s>(
-    steps: impl IntoIterator<Item = &'s Step>,
+    steps: impl IntoIterator<Item = &'s RestoreStep>,
     connection: &mut Connection,
 ) -> Result<Vec<(String, String)>, Failure> {
     let mut refused = Vec::new();
-    for Step { what, command } in steps {
+    for RestoreStep { what, command } in steps {
         let reply = state::try_call(connection, command.as_slice()).map_err(|failure| {
             Failure::Input(format!("could not restore {what}: {failure}; run the command again with --over"))
         })?;

@@ -86,7 +86,7 @@ impl Collection for Key {
 
 /// The state of a write after a batch.
 #[derive(Debug)]
-pub enum Step {
+pub enum WriteStep {
     /// Send the next batch.
     Continue,
     /// Send the next batch after a pause.
@@ -165,7 +165,7 @@ impl<'a> Staging<'a> {
     }
 
     /// Takes the outcome of each command of the batch.
-    pub fn advance(&mut self, outcomes: Vec<Outcome>) -> Step {
+    pub fn advance(&mut self, outcomes: Vec<Outcome>) -> WriteStep {
         let applied = outcomes.iter().take_while(|outcome| matches!(outcome, Outcome::Done(_))).count();
         let is_resumable = outcomes[applied..].iter().all(|outcome| matches!(outcome, Outcome::NotApplied(_)));
         let is_renaming_if_absent = self.keeps_existing && matches!(self.phase, Phase::Renaming);
@@ -176,7 +176,7 @@ impl<'a> Staging<'a> {
             Outcome::Done(last_reply) => self.finish_batch(&last_reply),
             Outcome::NotApplied(cause) | Outcome::Uncertain(cause) if is_resumable || is_repeatable => {
                 self.batch.drain(..applied);
-                Step::Wait(cause)
+                WriteStep::Wait(cause)
             }
             Outcome::NotApplied(cause) | Outcome::Uncertain(cause) => self.restart(&cause.to_string()),
             Outcome::Refused(cause) => self.handle_refusal(cause),
@@ -199,9 +199,9 @@ impl<'a> Staging<'a> {
         }
     }
 
-    fn finish_batch(&mut self, last_reply: &Reply) -> Step {
+    fn finish_batch(&mut self, last_reply: &Reply) -> WriteStep {
         match &mut self.phase {
-            Phase::Checking if *last_reply != Reply::Integer(0) => return Step::Exists,
+            Phase::Checking if *last_reply != Reply::Integer(0) => return WriteStep::Exists,
             Phase::Checking | Phase::Building => self.build(),
             Phase::Counting => return self.rename_if_complete(last_reply),
             Phase::SettingExpiry => {
@@ -212,17 +212,17 @@ impl<'a> Staging<'a> {
                 self.batch = vec![command(&[b"DEL", &self.temporary[..]])];
                 self.phase = Phase::Yielding;
             }
-            Phase::Renaming => return Step::Written,
-            Phase::Yielding => return Step::Exists,
+            Phase::Renaming => return WriteStep::Written,
+            Phase::Yielding => return WriteStep::Exists,
             Phase::Discarding(failure) => match failure.take() {
-                Some(failure) => return Step::Failed(failure),
+                Some(failure) => return WriteStep::Failed(failure),
                 None => *self = Self::start(self.key, self.attempt + 1, self.keeps_existing),
             },
         }
-        Step::Continue
+        WriteStep::Continue
     }
 
-    fn rename_if_complete(&mut self, length: &Reply) -> Step {
+    fn rename_if_complete(&mut self, length: &Reply) -> WriteStep {
         let expected = self.key.expected_length(wall_ms() + MAX_CLOCK_SKEW_MS);
         if !matches!(length, Reply::Integer(length) if expected.contains(&(*length as usize))) {
             return self
@@ -238,34 +238,36 @@ impl<'a> Staging<'a> {
         } else {
             (vec![set_expiry, command(&[b"RENAME", temporary, self.key.name()])], Phase::Renaming)
         };
-        Step::Continue
+        WriteStep::Continue
     }
 
-    fn handle_refusal(&mut self, cause: ClientError) -> Step {
+    fn handle_refusal(&mut self, cause: ClientError) -> WriteStep {
         let is_gone = matches!(&cause, ClientError::Refused(why) if MISSING_KEY_ERRORS.contains(&why.as_str()));
         match &mut self.phase {
-            Phase::Discarding(failure) => Step::Failed(failure.take().unwrap_or(cause.into())),
+            Phase::Discarding(failure) => WriteStep::Failed(failure.take().unwrap_or(cause.into())),
             // The user may not ask, and `RENAMENX` decides.
             Phase::Checking => {
                 self.build();
-                Step::Continue
+                WriteStep::Continue
             }
-            Phase::Renaming if is_gone && self.may_be_renamed => Step::Written,
-            Phase::Renaming if is_gone && may_have_expired(self.key, wall_ms() + MAX_CLOCK_SKEW_MS) => Step::Expired,
+            Phase::Renaming if is_gone && self.may_be_renamed => WriteStep::Written,
+            Phase::Renaming if is_gone && may_have_expired(self.key, wall_ms() + MAX_CLOCK_SKEW_MS) => {
+                WriteStep::Expired
+            }
             _ if is_gone => self.restart("its temporary key was deleted or evicted"),
             _ => self.discard(Some(cause.into())),
         }
     }
 
-    fn restart(&mut self, why: &str) -> Step {
+    fn restart(&mut self, why: &str) -> WriteStep {
         let give_up = || Failure::Staging { key: Blob(self.key.name().clone()).to_string(), why: why.to_owned() };
         self.discard((self.attempt >= MAX_ATTEMPTS).then(give_up))
     }
 
-    fn discard(&mut self, failure: Option<Failure>) -> Step {
+    fn discard(&mut self, failure: Option<Failure>) -> WriteStep {
         self.batch = vec![command(&[b"DEL", &self.temporary[..]])];
         self.phase = Phase::Discarding(failure);
-        Step::Continue
+        WriteStep::Continue
     }
 }
 
@@ -343,7 +345,7 @@ mod tests {
         assert_eq!(staging.batch(), persist);
         staging.advance(vec![done()]);
         assert_eq!(staging.batch(), [command(&[b"RENAMENX", &temporary[..], b"list"])]);
-        assert!(matches!(staging.advance(vec![done()]), Step::Written));
+        assert!(matches!(staging.advance(vec![done()]), WriteStep::Written));
     }
 
     #[test]
@@ -361,9 +363,9 @@ mod tests {
             staging
         };
         let gone = Outcome::Refused(ClientError::Refused("ERR no such key".into()));
-        assert!(matches!(renaming().advance(vec![gone]), Step::Written));
+        assert!(matches!(renaming().advance(vec![gone]), WriteStep::Written));
         let mut staging = renaming();
         staging.advance(vec![integer(0)]);
-        assert!(matches!(staging.advance(vec![integer(1)]), Step::Exists));
+        assert!(matches!(staging.advance(vec![integer(1)]), WriteStep::Exists));
     }
 }

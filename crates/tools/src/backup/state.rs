@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use keyval_client::ClientError;
-use keyval_commands::mesh::SettingsReport;
 use keyval_control::backups::FullStatus;
+use keyval_dispatch::mesh::SettingsReport;
 use keyval_messages::client::Reply;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;

@@ -13,7 +13,7 @@ use super::assembly::Assembler;
 use super::heads::Outcome;
 use super::import::Entry;
 use super::scalars::Blob;
-use super::staging::Step;
+use super::staging::WriteStep;
 use super::value::{Key, KeyPart, Value};
 use super::writing::Write;
 use super::{digest, extract, items, lines};
@@ -108,12 +108,12 @@ impl Engine {
     }
 
     /// Writes a key to the engine, and returns the final step. `send` runs each command, or simulates its failure.
-    fn write(&mut self, key: &Key, mut send: impl FnMut(&mut Self, &[u8]) -> Outcome) -> Step {
+    fn write(&mut self, key: &Key, mut send: impl FnMut(&mut Self, &[u8]) -> Outcome) -> WriteStep {
         let mut write = Write::new(key);
         loop {
             let outcomes = write.batch().iter().map(|command| send(self, command)).collect();
             match write.advance(outcomes) {
-                Step::Continue | Step::Wait(_) => {}
+                WriteStep::Continue | WriteStep::Wait(_) => {}
                 end => return end,
             }
         }
@@ -231,7 +231,7 @@ fn every_key_is_rebuilt_exactly_within_its_slot() {
             assert!(engine.temporary_keys().iter().all(|name| Slot::of_key(name) == Slot::of_key(&key.name)));
             outcome
         });
-        assert!(matches!(step, Step::Written), "{step:?}");
+        assert!(matches!(step, WriteStep::Written), "{step:?}");
         assert_eq!(engine.keys(), [key]);
     }
 }
@@ -259,7 +259,7 @@ fn a_fault_at_any_command_leaves_the_key_exact_and_no_temporary_key() {
                 sent += 1;
                 if (first..first + length).contains(&sent) { fault(engine, command) } else { engine.run(command) }
             });
-            assert!(matches!(step, Step::Written), "{:?}, command {first}: {step:?}", key.name);
+            assert!(matches!(step, WriteStep::Written), "{:?}, command {first}: {step:?}", key.name);
             assert!(engine.keys() == std::slice::from_ref(&key), "{:?}, command {first}", key.name);
         }
     }
@@ -280,7 +280,7 @@ fn a_temporary_key_has_a_ttl_and_its_eviction_never_shortens_the_result() {
             outcome
         });
         match step {
-            Step::Failed(why) => assert!(!is_written && why.to_string().contains("eviction"), "{why}"),
+            WriteStep::Failed(why) => assert!(!is_written && why.to_string().contains("eviction"), "{why}"),
             _ => assert!(is_written),
         }
         assert_eq!(engine.keys(), Vec::from_iter(is_written.then(long_list)));

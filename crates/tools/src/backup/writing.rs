@@ -15,7 +15,7 @@ use keyval_types::{Database, Slot};
 use super::Failure;
 use super::connection::Connection;
 use super::heads::{Heads, Outcome};
-use super::staging::{Collection, Staging, Step};
+use super::staging::{Collection, Staging, WriteStep};
 use super::value::Key;
 use super::written::WrittenKeys;
 use crate::transfer::indexes::IndexDefinition;
@@ -228,20 +228,20 @@ impl<'a> Writer<'a> {
             let own: Vec<Outcome> = outcomes.by_ref().take(write.batch().len()).collect();
             *may_be_written |= matches!((&*write, &own[0]), (Write::Single(_), Outcome::Uncertain(_)));
             let step = write.advance(own);
-            let reset_timeout = matches!(step, Step::Continue | Step::Wait(_));
+            let reset_timeout = matches!(step, WriteStep::Continue | WriteStep::Wait(_));
             match step {
-                Step::Continue => {}
-                Step::Wait(cause) => delay = Some(cause),
-                Step::Written => {
+                WriteStep::Continue => {}
+                WriteStep::Wait(cause) => delay = Some(cause),
+                WriteStep::Written => {
                     self.written += 1;
                     *self.written_by_type.entry(type_name).or_default() += 1;
                     if let Some(names) = &mut self.names {
                         names.add(self.heads.database(), name, *ends_ms);
                     }
                 }
-                Step::Exists => existing.push(Existing { index: *index, may_be_own: *may_be_written }),
-                Step::Expired => self.expired += 1,
-                Step::Failed(cause) => *failure = failure.take().or(Some(cause)),
+                WriteStep::Exists => existing.push(Existing { index: *index, may_be_own: *may_be_written }),
+                WriteStep::Expired => self.expired += 1,
+                WriteStep::Failed(cause) => *failure = failure.take().or(Some(cause)),
             }
             reset_timeout
         });
@@ -357,13 +357,13 @@ impl<'a> Write<'a> {
         }
     }
 
-    pub fn advance(&mut self, mut outcomes: Vec<Outcome>) -> Step {
+    pub fn advance(&mut self, mut outcomes: Vec<Outcome>) -> WriteStep {
         match self {
             Self::Single(_) => match outcomes.pop().expect("a command has an outcome") {
-                Outcome::Done(Reply::Null) => Step::Exists,
-                Outcome::Done(_) => Step::Written,
-                Outcome::NotApplied(cause) | Outcome::Uncertain(cause) => Step::Wait(cause),
-                Outcome::Refused(cause) => Step::Failed(cause.into()),
+                Outcome::Done(Reply::Null) => WriteStep::Exists,
+                Outcome::Done(_) => WriteStep::Written,
+                Outcome::NotApplied(cause) | Outcome::Uncertain(cause) => WriteStep::Wait(cause),
+                Outcome::Refused(cause) => WriteStep::Failed(cause.into()),
             },
             Self::Staged(staging) => staging.advance(outcomes),
         }

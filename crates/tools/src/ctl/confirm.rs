@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use keyval_client::{Client, ClientError};
-use keyval_commands::mesh::drop_warning;
+use keyval_dispatch::mesh::drop_warning;
 use keyval_messages::status::{NodeStatus, Nodes};
 
 /// Returns what to pass to `MESH DROP`, or `None` if the operator declines. A confirmed node is named by its id, because its name may

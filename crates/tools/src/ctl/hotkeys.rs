@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use keyval_client::{Client, ClientError};
-use keyval_commands::mesh::MAX_REPORT_ENTRIES;
+use keyval_dispatch::mesh::MAX_REPORT_ENTRIES;
 use keyval_messages::activity::{HotKey, KeyReport, LargeKey, NodeReport, Reports};
 use keyval_os::output::{say_to, table};
 use serde::Serialize;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use clap::Args;
 use keyval_client::ClientError;
-use keyval_commands::mesh::MAX_REPORT_ENTRIES;
 use keyval_control::backups::describe_time;
+use keyval_dispatch::mesh::MAX_REPORT_ENTRIES;
 use keyval_messages::activity::Reports;
 use keyval_messages::node::traces::TracedCommand;
 use keyval_os::output::escape_field;

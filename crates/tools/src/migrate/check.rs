@@ -261,9 +261,9 @@ fn estimate(replies: &[Reply], element_bytes: u64) -> u64 {
 /// Whether keyval has this command, or applications do not need it. `name` is as in `INFO commandstats`, such as `client|list`.
 fn is_supported(name: &str) -> bool {
     let (name, subcommand) = name.split_once('|').map_or((name, None), |(name, subcommand)| (name, Some(subcommand)));
-    let has_subcommand = |spec: &keyval_commands::Spec| {
+    let has_subcommand = |spec: &keyval_dispatch::Spec| {
         spec.subcommands.is_empty() || subcommand.is_none_or(|name| spec.subcommand(name.as_bytes()).is_some())
     };
     ADMINISTRATIVE.split_whitespace().any(|known| known.eq_ignore_ascii_case(name))
-        || keyval_commands::lookup(name.as_bytes()).is_some_and(has_subcommand)
+        || keyval_dispatch::lookup(name.as_bytes()).is_some_and(has_subcommand)
 }

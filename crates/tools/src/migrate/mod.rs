@@ -40,7 +40,7 @@ use super::backup::rdb::databases::DatabaseMapping;
 use crate::transfer;
 use crate::transfer::cut_over::CutOver;
 use crate::transfer::losses::{CacheFlag, Losses};
-use crate::transfer::progress::Progress;
+use crate::transfer::progress::ProgressDisplay;
 use crate::transfer::triggers::Triggers;
 
 const INTERRUPTED: &str = "interrupted before the end; a migration that has written keys needs --replace to run again";
@@ -104,7 +104,7 @@ struct Migration {
     source: Source,
     target: Target,
     libraries: Libraries,
-    progress: Progress,
+    progress: ProgressDisplay,
 }
 
 /// Runs `keyval migrate`.
@@ -134,7 +134,7 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     let watch = target.connection()?.watch();
     // In 0.2.0 a migration copied only data, so the flag alone asks for more in a mesh with those defaults.
     let copies_state = arguments.users.is_some() || target.compatibility >= Compatibility::V0_3;
-    let mut migration = Migration { source, target, libraries, progress: Progress::start(arguments.json) };
+    let mut migration = Migration { source, target, libraries, progress: ProgressDisplay::start(arguments.json) };
     let mut server_state =
         ServerState::new((copies_state && copies_users).then(|| UserCopier::new(arguments.replace)), copies_state);
     server_state.start(&mut migration);

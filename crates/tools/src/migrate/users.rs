@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keyval_acl::{DEFAULT_USER, Invalid, InvalidRule, User, check_name, file};
-use keyval_commands::acl::find_name;
+use keyval_dispatch::acl::find_name;
 use keyval_messages::client::Reply;
 use keyval_types::Database;
 

@@ -31,7 +31,7 @@ use super::{Error, Result, room};
 use crate::transfer::cut_over::{CutOverError, Following};
 use crate::transfer::indexes::{self, IndexDefinition};
 use crate::transfer::libraries::Code;
-use crate::transfer::progress::Progress;
+use crate::transfer::progress::ProgressDisplay;
 use crate::transfer::watch::{self, TargetWatch};
 
 /// How often the heads are asked for their last writes.
@@ -66,7 +66,7 @@ pub struct Follower<'a> {
     source: Source,
     target: Target,
     watch: &'a TargetWatch,
-    pub progress: Progress,
+    pub progress: ProgressDisplay,
     options: Options,
     /// Whether the process was started with `--replace`.
     has_replace_flag: bool,
@@ -106,7 +106,13 @@ struct Timers {
 }
 
 impl<'a> Follower<'a> {
-    pub fn new(source: Source, target: Target, watch: &'a TargetWatch, progress: Progress, options: Options) -> Self {
+    pub fn new(
+        source: Source,
+        target: Target,
+        watch: &'a TargetWatch,
+        progress: ProgressDisplay,
+        options: Options,
+    ) -> Self {
         let (now, sharded) = (Instant::now(), source.sharded);
         progress.update(|status| (status.ranges_left, status.stale_since) = (Some(sharded), Some(now)));
         Self {
@@ -524,7 +530,7 @@ fn is_whole(update: &Update) -> bool {
 impl Following for Follower<'_> {
     type Error = Error;
 
-    fn progress(&self) -> &Progress {
+    fn progress(&self) -> &ProgressDisplay {
         &self.progress
     }
 

@@ -42,7 +42,7 @@ use self::target::Target;
 use crate::transfer::cut_over::CutOver;
 use crate::transfer::login::{Login, LoginFlags};
 use crate::transfer::losses::{CacheFlag, Losses};
-use crate::transfer::progress::Progress;
+use crate::transfer::progress::ProgressDisplay;
 use crate::transfer::triggers::Triggers;
 use crate::transfer::watch::TargetWatch;
 use crate::transfer::{self, cut_over, kind_named};
@@ -177,7 +177,7 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     let options = Options { name, accepts_loss: arguments.accept_loss, dialect };
     let (source, target) = (Source::new(source)?, Target::new(target)?);
     let watch = begin_watch();
-    let mut follower = Follower::new(source, target, &watch, Progress::start(arguments.json), options);
+    let mut follower = Follower::new(source, target, &watch, ProgressDisplay::start(arguments.json), options);
     follower.attach(arguments.replace)?;
     // Only now is it certain that this mesh is meant to be a mirror.
     if arguments.read_only {

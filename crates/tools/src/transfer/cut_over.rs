@@ -9,7 +9,7 @@ use std::process;
 use std::time::{Duration, Instant};
 
 use super::losses::{CacheFlag, Losses};
-use super::progress::{Phase, Progress};
+use super::progress::{Phase, ProgressDisplay};
 use super::triggers::{Requester, Triggers};
 use super::watch::{Doubt, TargetWatch};
 
@@ -30,7 +30,7 @@ pub trait CutOverError: Display {
 pub trait Following {
     type Error: CutOverError;
 
-    fn progress(&self) -> &Progress;
+    fn progress(&self) -> &ProgressDisplay;
 
     /// The number of writes of the source's clients that it has seen.
     fn client_writes(&self) -> u64;
@@ -66,7 +66,7 @@ pub struct CutOver<'a> {
 }
 
 /// Tells the user how to ask for the cut-over, and starts to listen to the terminal.
-pub fn announce(progress: &Progress, triggers: &Triggers) {
+pub fn announce(progress: &ProgressDisplay, triggers: &Triggers) {
     let key = if triggers.watch_terminal() { "type `cutover` or " } else { "" };
     let pid = process::id();
     progress.notice(format_args!("to cut over, stop the source's writers, then {key}run: kill -USR1 {pid}"));
@@ -182,7 +182,7 @@ mod tests {
     impl Following for Busy {
         type Error = String;
 
-        fn progress(&self) -> &Progress {
+        fn progress(&self) -> &ProgressDisplay {
             unreachable!("one try reports no progress")
         }
 

@@ -177,9 +177,9 @@ impl Shared {
     }
 }
 
-pub struct Progress(Arc<Shared>);
+pub struct ProgressDisplay(Arc<Shared>);
 
-impl Progress {
+impl ProgressDisplay {
     pub fn start(json: bool) -> Self {
         let style = ProgressStyle::with_template("{wide_msg}").expect("a valid template");
         let is_terminal = !json && io::stdout().is_terminal() && io::stderr().is_terminal();
@@ -225,7 +225,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressDisplay {
     fn drop(&mut self) {
         self.stop();
     }

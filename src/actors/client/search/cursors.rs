@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use actix_rt::time::sleep;
 use keyval_acl::KeyAccess;
-use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
 use keyval_search::{CursorOptions, Error, HybridQuery, Rows};
+use keyval_store::search::to_reply;
 
 use super::runner::{self, Runner, out_of_memory};
 use super::{Searcher, outdated, refusal};

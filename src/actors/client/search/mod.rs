@@ -15,15 +15,15 @@ use std::sync::Arc;
 use actix::Addr;
 use bytes::Bytes;
 use keyval_acl::KeyAccess;
-use keyval_commands::errors;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::indexes::{IndexEdit, OUTDATED, StoredIndex};
 use keyval_control::redis_version::RedisVersion;
+use keyval_dispatch::errors;
 use keyval_engine::documents::{is_valid_path, parse_definition};
-use keyval_machines::search::protocol::QueryText;
-use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
 use keyval_search::{Command, Definition, Error, Protocol, QueryKind, describe_settings};
+use keyval_store::search::protocol::QueryText;
+use keyval_store::search::to_reply;
 use keyval_types::Database;
 
 pub use self::interruption::{ClientDeadline, QueryControl};

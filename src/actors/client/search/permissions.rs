@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_acl::{KeyAccess, User};
-use keyval_commands::{IndexAccess, Spec};
+use keyval_dispatch::{IndexAccess, Spec};
 use keyval_messages::client::Reply;
 use keyval_search::Definition;
 use keyval_types::Database;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_machines::search::protocol::QueryText;
-use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_search::limits::MAX_REPLY_ROWS;
 use keyval_search::{Error, HybridQuery, Protocol, Query, QueryKind, Rows, TermStatistics};
+use keyval_store::search::protocol::QueryText;
+use keyval_store::search::to_reply;
 use keyval_types::Address;
 
 use super::runner::Runner;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_commands::errors;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::indexes::StoredIndex;
-use keyval_machines::search::{Assembly, Findings, MeshSearch, OutOfMemory, Reservation, Round, Step};
+use keyval_dispatch::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_search::{Budget, Protocol, Rows};
+use keyval_store::search::{Assembly, Findings, MeshSearch, OutOfMemory, Reservation, Round, SearchStep};
 use keyval_types::Database;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::yield_now;
@@ -143,20 +143,20 @@ impl<'a> Runner<'a> {
         let error = loop {
             let dictionary = self.searcher.dictionary()?;
             let pause = match search.advance(&dictionary) {
-                Step::Finish(found) => return Ok(found),
-                Step::IndexChanged => break outdated(),
-                Step::GroupsChanged => {
+                SearchStep::Finish(found) => return Ok(found),
+                SearchStep::IndexChanged => break outdated(),
+                SearchStep::GroupsChanged => {
                     self.cancel(std::mem::replace(&mut search, start()?));
                     continue;
                 }
-                Step::AwaitMove if node.now().instant.since(started) > MOVE_PATIENCE => {
+                SearchStep::AwaitMove if node.now().instant.since(started) > MOVE_PATIENCE => {
                     break Reply::error("TRYAGAIN too many keys of the index are moving to or from a key group");
                 }
-                Step::AwaitMove => {
+                SearchStep::AwaitMove => {
                     self.cancel(std::mem::replace(&mut search, start()?));
                     MOVE_PAUSE
                 }
-                Step::Send(requests) => {
+                SearchStep::Send(requests) => {
                     let replies = self.send(requests, &mut memory, held + search.memory()).await;
                     match replies.map_or_else(Round::Failed, |replies| search.take_replies(replies)) {
                         Round::Advanced => {

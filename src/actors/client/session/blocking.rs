@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use actix::{Addr, AsyncContext, Message, SpawnHandle};
-use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
-use keyval_commands::precedence;
-use keyval_commands::{Flags, Plan, Spec, errors, keys};
+use keyval_dispatch::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
+use keyval_dispatch::precedence;
+use keyval_dispatch::{Flags, Plan, Spec, errors, keys};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
-use keyval_machines::{Machine, router};
 use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
+use keyval_store::{Machine, router};
 use keyval_types::Instant;
 
 use super::Core;

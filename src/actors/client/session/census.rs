@@ -6,9 +6,9 @@ use std::time::Duration;
 use actix::Addr;
 use actix_rt::time::timeout;
 use bytes::Bytes;
-use keyval_commands::keyspace_census::{self, reports_keyspace};
-use keyval_commands::{Runs, Spec};
 use keyval_control::availability::commander_lease_expired;
+use keyval_dispatch::keyspace_census::{self, reports_keyspace};
+use keyval_dispatch::{Runs, Spec};
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::request::RangeRequest;
 use tokio::sync::mpsc::unbounded_channel;
@@ -21,7 +21,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use crate::actors::state::view::counted_head;
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 /// How long `INFO` waits for a head that is believed to be up.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use keyval_commands::cluster::{has_single_head, heads_a_slot};
-use keyval_commands::view::{ConnectionState, PortKind, View, headed_ranges};
-use keyval_commands::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
+use keyval_dispatch::cluster::{has_single_head, heads_a_slot};
+use keyval_dispatch::view::{ConnectionState, PortKind, View, headed_ranges};
+use keyval_dispatch::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Args, Call};
-use keyval_machines::direct::ClientOptions;
 use keyval_pipeline::{Ordering, Shards, planning_dictionary};
 use keyval_resp::{Limits, Protocol};
+use keyval_store::direct::ClientOptions;
 use keyval_types::{Database, NodeId, RangeId, Version};
 
 use crate::actors::state::clients::Client;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use actix::{AsyncContext, Message};
-use keyval_commands::client_control::{Action, ReplyMode};
-use keyval_commands::resolve;
+use keyval_dispatch::client_control::{Action, ReplyMode};
+use keyval_dispatch::resolve;
 use keyval_messages::client::CommandArgsVec;
 use keyval_types::Instant;
 

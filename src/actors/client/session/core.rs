@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorContext, Addr, AsyncContext};
-use keyval_commands::errors;
+use keyval_dispatch::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::response::ErrorCode;
 use keyval_pipeline::{MAX_UNREAD_BYTES, Pipeline};

@@ -1,9 +1,9 @@
 //! What the client port tells each client about the kind of server (`client.discovery`).
 
 use actix::AsyncContext;
-use keyval_commands::view::PortKind;
-use keyval_commands::{Spec, libraries, sentinel};
 use keyval_control::compatibility::Compatibility;
+use keyval_dispatch::view::PortKind;
+use keyval_dispatch::{Spec, libraries, sentinel};
 use keyval_messages::client::Reply;
 use keyval_settings::Discovery;
 

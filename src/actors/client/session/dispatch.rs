@@ -2,9 +2,9 @@
 
 use actix::AsyncContext;
 use bytes::Bytes;
-use keyval_commands::connection::{self as connection_commands, Need};
-use keyval_commands::server::runs_alone;
-use keyval_commands::{Spec, Work, acl, admit, is_search, sentinel};
+use keyval_dispatch::connection::{self as connection_commands, Need};
+use keyval_dispatch::server::runs_alone;
+use keyval_dispatch::{Spec, Work, acl, admit, is_search, sentinel};
 use keyval_engine::commands::scripting::time_reply;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp as resp;

@@ -10,11 +10,11 @@ use std::pin::Pin;
 use actix::{AsyncContext, Message};
 use bytes::{Bytes, BytesMut};
 use keyval_broker::{Effect, Push};
-use keyval_commands::client_control::{Action, ReplyMode};
-use keyval_commands::connection::{self, CommandOutcome};
-use keyval_commands::pubsub::{Command, Subscriptions, encode_push};
-use keyval_commands::transaction::Remainder;
-use keyval_commands::{Spec, Work, is_search};
+use keyval_dispatch::client_control::{Action, ReplyMode};
+use keyval_dispatch::connection::{self, CommandOutcome};
+use keyval_dispatch::pubsub::{Command, Subscriptions, encode_push};
+use keyval_dispatch::transaction::Remainder;
+use keyval_dispatch::{Spec, Work, is_search};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 use keyval_resp::{self as resp, Protocol};
@@ -36,7 +36,7 @@ type Wait = Pin<Box<dyn Future<Output = Option<Reply>>>>;
 struct Waited(Option<Reply>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum ExecState {
     /// Replies to earlier commands are still missing.
     Queued,
     Ready,
@@ -47,7 +47,7 @@ pub(super) enum Progress {
 #[derive(Debug)]
 pub(super) struct ExecTail {
     remainder: Remainder,
-    progress: Progress,
+    progress: ExecState,
     /// What each subscription command sends in place of a reply, by its index in the transaction.
     acknowledgements: BTreeMap<usize, Vec<Push>>,
     /// Whether the other nodes may not know of a change to the client's subscriptions yet.
@@ -57,7 +57,7 @@ pub(super) struct ExecTail {
 }
 
 impl Session {
-    pub(super) fn begin_exec_tail(&mut self, remainder: Remainder, progress: Progress) {
+    pub(super) fn begin_exec_tail(&mut self, remainder: Remainder, progress: ExecState) {
         let acknowledgements = BTreeMap::new();
         let is_muted = self.core.connection.state.reply_mode != ReplyMode::On;
         self.exec_tail =
@@ -66,14 +66,16 @@ impl Session {
 
     /// Lets an `EXEC` go on that has waited for the replies before it. Returns whether there was one.
     pub(super) fn release_exec_tail(&mut self) -> bool {
-        let Some(tail) = self.exec_tail.as_mut().filter(|tail| tail.progress == Progress::Queued) else { return false };
-        tail.progress = Progress::Ready;
+        let Some(tail) = self.exec_tail.as_mut().filter(|tail| tail.progress == ExecState::Queued) else {
+            return false;
+        };
+        tail.progress = ExecState::Ready;
         true
     }
 
     /// Runs the connection commands of an `EXEC` until one waits. Returns whether the `EXEC` has its reply now.
     pub(super) fn continue_exec_tail(&mut self, context: &mut Context) -> bool {
-        let Some(mut tail) = self.exec_tail.take_if(|tail| tail.progress == Progress::Ready) else { return false };
+        let Some(mut tail) = self.exec_tail.take_if(|tail| tail.progress == ExecState::Ready) else { return false };
         // A node that shuts down has answered the `EXEC` with an error.
         if self.core.pipeline.batch.is_done() {
             return false;
@@ -83,7 +85,7 @@ impl Session {
             self.finish_exec_tail(*tail);
             return true;
         };
-        tail.progress = Progress::Waiting;
+        tail.progress = ExecState::Waiting;
         self.exec_tail = Some(tail);
         let session = context.address();
         actix_rt::spawn(async move { deliver(&session, Waited(wait.await)) });
@@ -223,7 +225,7 @@ impl Handles<Waited> for Session {
         if let Some(reply) = reply {
             tail.remainder.answer(reply);
         }
-        tail.progress = Progress::Ready;
+        tail.progress = ExecState::Ready;
         self.core.answered = true;
     }
 }

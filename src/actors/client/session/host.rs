@@ -3,9 +3,9 @@
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::Call;
 use keyval_engine::commands::groups::Locator;
-use keyval_machines::direct::DirectTransaction;
 use keyval_messages::client::Reply;
 use keyval_pipeline::{Host, Observed, Summary};
+use keyval_store::direct::DirectTransaction;
 use keyval_types::{Instant, RangeId};
 
 use super::connection::Connection;

@@ -11,7 +11,7 @@ use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::log::Refusal;
 use keyval_acl::{User, Users};
-use keyval_commands::{Flags, Spec, Work, acl, errors, mesh, resolve, with_categories_of};
+use keyval_dispatch::{Flags, Spec, Work, acl, errors, mesh, resolve, with_categories_of};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::{caller_argument, with_reads_request};
 use keyval_engine::commands::{Args, Call, arg_list};
@@ -31,7 +31,7 @@ use crate::actors::state::clients::Client;
 use crate::actors::state::messages::UsersChanged;
 use crate::actors::state::node::Node;
 use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 /// The delay of a failed login doubles this many times on one connection.
 const MAX_DELAY_DOUBLINGS: u32 = 4;

@@ -5,10 +5,10 @@
 //! the replies to the earlier commands, and then for the broker to flush the node that their messages have left from.
 
 use bytes::Bytes;
-use keyval_commands::pubsub::Command;
-use keyval_commands::transaction::Routing;
-use keyval_commands::{KeyMap, Spec, Work, keys};
 use keyval_control::dictionary::Dictionary;
+use keyval_dispatch::pubsub::Command;
+use keyval_dispatch::transaction::Routing;
+use keyval_dispatch::{KeyMap, Spec, Work, keys};
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::client::CommandArgsVec;
@@ -19,7 +19,7 @@ use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::state::node::Node;
 use crate::actors::state::pubsub::flushed;
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 /// Where the messages of a command leave from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@
 use std::mem::{replace, take};
 
 use actix::ActorContext;
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 use keyval_pipeline::Pipeline;
 
 use super::actor::{Context, Handles};

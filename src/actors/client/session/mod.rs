@@ -54,8 +54,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 use actix::{ActorContext, Addr, AsyncContext, Message};
-use keyval_commands::transaction::Transaction;
 use keyval_control::compatibility::Compatibility;
+use keyval_dispatch::transaction::Transaction;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_pipeline::MAX_UNREAD_BYTES;
 

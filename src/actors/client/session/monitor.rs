@@ -4,13 +4,13 @@
 
 use bytes::Bytes;
 use keyval_broker::Scope;
-use keyval_commands::statistics::monitor_line;
-use keyval_commands::{Flags, Spec};
+use keyval_dispatch::statistics::monitor_line;
+use keyval_dispatch::{Flags, Spec};
 
 use super::Core;
 use super::actor::Context;
 use super::pubsub::Listening;
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 impl Listening {
     /// Runs `MONITOR`. As in Valkey, repeating the command gets no reply.

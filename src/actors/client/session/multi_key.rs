@@ -5,7 +5,7 @@
 //! those of its kind that follow it directly. The coordinator keeps such a *series* in order, and runs it in few round trips.
 
 use bytes::Bytes;
-use keyval_commands::{Layout, Plan, Reach, Route, Spec, Work, keys, lookup, plan};
+use keyval_dispatch::{Layout, Plan, Reach, Route, Spec, Work, keys, lookup, plan};
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::request::RangeRequest;
 use keyval_settings::MultiKey;

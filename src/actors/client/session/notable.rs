@@ -1,11 +1,11 @@
 //! Records who has sent a command that operators will ask about: a flush or a pause.
 
 use bytes::Bytes;
-use keyval_commands::Spec;
+use keyval_dispatch::Spec;
 use keyval_messages::activity::escape;
 
 use super::Core;
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 /// Call it for each command that has been authorized.
 #[inline]

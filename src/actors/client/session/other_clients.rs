@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_commands::Spec;
+use keyval_dispatch::Spec;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_settings::ListScope;
 use keyval_types::NodeId;
@@ -20,7 +20,7 @@ use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::mesh_clients::{self, Selection, is_mesh_wide, is_partial, merge};
 use crate::actors::state::node::Node;
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 /// The most bytes of arguments that are sent to the peers, over the connections that also carry heartbeats.
 const MAX_FILTER_BYTES: usize = 1 << 20;

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use actix::Message;
-use keyval_commands::view::PortKind;
-use keyval_commands::{Flags, Plan, Planning, Route, Runs, Spec, Work, errors};
+use keyval_dispatch::view::PortKind;
+use keyval_dispatch::{Flags, Plan, Planning, Route, Runs, Spec, Work, errors};
 use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;

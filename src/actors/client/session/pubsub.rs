@@ -12,10 +12,10 @@ use actix::{ActorContext, AsyncContext, Message};
 use actix_rt::time::sleep;
 use bytes::Bytes;
 use keyval_broker::{Push, Scope, TRACKING};
-use keyval_commands::client_control::ReplyMode;
-use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
-use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
-use keyval_commands::{Spec, Work, admit, errors};
+use keyval_dispatch::client_control::ReplyMode;
+use keyval_dispatch::pubsub::tracking::{self, Mode, Tracking};
+use keyval_dispatch::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
+use keyval_dispatch::{Spec, Work, admit, errors};
 use keyval_engine::commands::{ArgList, Precedence};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
@@ -190,7 +190,7 @@ impl Listening {
             core.node.pubsub.add_client(&core.client);
             let gets_all_events = core.connection.forwards()
                 || core.node.settings.cluster_all_keyspace_events
-                || keyval_commands::libraries::subscribes_on_one_node(&core.connection.state);
+                || keyval_dispatch::libraries::subscribes_on_one_node(&core.connection.state);
             if !gets_all_events {
                 core.node.pubsub.with(|broker, _| broker.limit_to_own_slots(core.client.id));
             }

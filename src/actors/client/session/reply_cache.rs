@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_commands::view::PortKind;
 use keyval_control::election::Published;
+use keyval_dispatch::view::PortKind;
 use keyval_resp::Protocol;
 
 /// The cache key: the command's name in the table, the port, whether the client is read-only, and the protocol.

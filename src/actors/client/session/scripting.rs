@@ -6,9 +6,9 @@ use std::future::Future;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Message};
-use keyval_commands::errors;
-use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
 use keyval_control::dictionary::Dictionary;
+use keyval_dispatch::errors;
+use keyval_dispatch::scripting::{self, Catalog, Preparation, Step, kill_requests};
 use keyval_engine::commands::DataCommand;
 use keyval_engine::commands::scripting::loading_with_version;
 use keyval_messages::client::{CommandArgsVec, Reply};
@@ -23,7 +23,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 /// Why a session starts no further commands for now, if it is paused by one that has to wait.
 #[derive(Debug, Default)]

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use keyval_commands::libraries::reads_search_arrays;
-use keyval_commands::{Spec, with_categories_of};
 use keyval_control::compatibility::Compatibility;
 use keyval_control::indexes::IndexEdit;
+use keyval_dispatch::libraries::reads_search_arrays;
+use keyval_dispatch::{Spec, with_categories_of};
 use keyval_engine::commands::{Args, arg_list, flush};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp::Protocol;
@@ -18,7 +18,7 @@ use super::actor::Context;
 use super::login;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::search::{Permissions, Searcher, definitions};
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 /// How much input is buffered during a search.
 const MAX_WATCHED_BYTES: usize = 128 << 10;

@@ -1,9 +1,9 @@
-//! The session's part of the commands that [run alone](keyval_commands::server::runs_alone), such as `CONFIG SET` and `SAVE`.
+//! The session's part of the commands that [run alone](keyval_dispatch::server::runs_alone), such as `CONFIG SET` and `SAVE`.
 
 use actix::Message;
-use keyval_commands::Spec;
-use keyval_commands::client_control::Action;
-use keyval_commands::connection::CommandOutcome;
+use keyval_dispatch::Spec;
+use keyval_dispatch::client_control::Action;
+use keyval_dispatch::connection::CommandOutcome;
 use keyval_messages::client::CommandArgsVec;
 
 use super::Core;

@@ -15,8 +15,8 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 
-use keyval_machines::direct::Lookahead;
-use keyval_machines::store::{Input, PREFETCH_GROUP};
+use keyval_store::direct::Lookahead;
+use keyval_store::store::{Input, PREFETCH_GROUP};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 

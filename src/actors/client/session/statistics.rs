@@ -17,10 +17,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_commands::statistics::{CommandId, LatencyEvent, LogEntry, Outcome, ReplyKind};
-use keyval_commands::view::PortKind;
-use keyval_commands::{keys, lookup, resolve};
 use keyval_control::incidents::Sample;
+use keyval_dispatch::statistics::{CommandId, LatencyEvent, LogEntry, Outcome, ReplyKind};
+use keyval_dispatch::view::PortKind;
+use keyval_dispatch::{keys, lookup, resolve};
 use keyval_messages::activity::escape;
 use keyval_pipeline::Summary;
 use keyval_types::{Database, Instant};

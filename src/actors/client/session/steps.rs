@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::AsyncContext;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
-use keyval_pipeline::Step;
+use keyval_pipeline::PipelineStep;
 
 use super::Core;
 use super::Session;
@@ -28,15 +28,15 @@ impl Core {
         loop {
             let step = self.pipeline.next_step(|| self.node.now().instant, &mut self.worker.pipelines.borrow_mut());
             match step {
-                Some(Step::Queue(mut list)) => {
+                Some(PipelineStep::Queue(mut list)) => {
                     list.session = self.client.id;
                     list.passes_on = self.connection.passes_on(&self.node, || list.writes());
                     self.worker.queue(list);
                 }
-                Some(Step::Refused { command, arguments }) => self.statistics.count_refused(command, arguments),
-                Some(Step::Submit(requests)) => self.submit(requests),
-                Some(Step::Replan(pause)) => self.replan_after(pause),
-                Some(Step::Block(arguments)) => self.suspension = Suspension::AfterBatch(arguments),
+                Some(PipelineStep::Refused { command, arguments }) => self.statistics.count_refused(command, arguments),
+                Some(PipelineStep::Submit(requests)) => self.submit(requests),
+                Some(PipelineStep::Replan(pause)) => self.replan_after(pause),
+                Some(PipelineStep::Block(arguments)) => self.suspension = Suspension::AfterBatch(arguments),
                 None => return,
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use keyval_commands::topology::Notice;
+use keyval_dispatch::topology::Notice;
 use keyval_resp::Protocol;
 
 use super::Core;

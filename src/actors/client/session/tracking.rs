@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keyval_broker::ChangeMark;
-use keyval_commands::pubsub::tracking::Mode;
-use keyval_commands::{Flags, Spec, Work, keys};
+use keyval_dispatch::pubsub::tracking::Mode;
+use keyval_dispatch::{Flags, Spec, Work, keys};
 use keyval_engine::commands::scripting::detach_reads;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::Database;
@@ -21,7 +21,7 @@ use keyval_types::Database;
 use super::Core;
 use super::blocking;
 use crate::actors::state::client_waits::key_hash;
-use keyval_commands::transaction::Transaction;
+use keyval_dispatch::transaction::Transaction;
 
 /// The reads whose keys are still to be tracked.
 #[derive(Debug, Default)]

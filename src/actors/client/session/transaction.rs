@@ -1,13 +1,13 @@
-//! Performs the steps of the connection's [`Transaction`](keyval_commands::transaction::Transaction).
+//! Performs the steps of the connection's [`Transaction`](keyval_dispatch::transaction::Transaction).
 
 use bytes::Bytes;
-use keyval_commands::Spec;
-use keyval_commands::transaction::{Continuation, Routing, Step};
+use keyval_dispatch::Spec;
+use keyval_dispatch::transaction::{Continuation, Routing, Step};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::requests_of;
 
 use super::Session;
-use super::exec_tail::Progress;
+use super::exec_tail::ExecState;
 use crate::actors::client::router::Notify;
 use crate::actors::runtime::mailbox::deliver;
 
@@ -35,7 +35,7 @@ impl Session {
             Step::Resume(reply, continuation) if continuation.may_wait() => {
                 match self.transaction.remainder(continuation, reply) {
                     Ok(remainder) => {
-                        self.begin_exec_tail(remainder, Progress::Queued);
+                        self.begin_exec_tail(remainder, ExecState::Queued);
                         self.core.pipeline.batch.defer(protocol, spec, CommandArgsVec::new());
                     }
                     Err(reply) => self.core.reply(reply),
@@ -72,7 +72,7 @@ impl Session {
             false => Err(self.resume(continuation, reply)),
         };
         match rest {
-            Ok(remainder) => self.begin_exec_tail(remainder, Progress::Ready),
+            Ok(remainder) => self.begin_exec_tail(remainder, ExecState::Ready),
             // A queued `HELLO` may have changed the protocol.
             Err(reply) => self.core.pipeline.batch.finish_intercepted(self.core.connection.protocol(), reply),
         }

@@ -2,8 +2,8 @@
 
 use actix_web::HttpResponse;
 use actix_web::web::Json;
-use keyval_commands::mesh;
 use keyval_control::preview;
+use keyval_dispatch::mesh;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
 use keyval_types::Database;

@@ -9,7 +9,7 @@ use actix_web::web::Data;
 use actix_web::{FromRequest, HttpMessage, HttpRequest};
 use bytes::Bytes;
 use keyval_acl::{DEFAULT_USER, User};
-use keyval_commands::{acl, errors, resolve};
+use keyval_dispatch::{acl, errors, resolve};
 use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::Reply;
 use keyval_types::Database;

@@ -1,6 +1,6 @@
 //! The preview of `MESH DROP`, with the warning that `keyval ctl drop` asks the operator to confirm.
 
-use keyval_commands::mesh;
+use keyval_dispatch::mesh;
 use keyval_messages::ownership::Order;
 use keyval_messages::status::NodeStatus;
 use serde::Serialize;

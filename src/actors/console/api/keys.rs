@@ -2,7 +2,7 @@
 
 use actix_web::web::{Json, Query};
 use bytes::Bytes;
-use keyval_commands::KeyMap;
+use keyval_dispatch::KeyMap;
 use keyval_engine::values::Kind;
 use keyval_messages::activity::{KeyName, escape};
 use keyval_messages::client::Reply;

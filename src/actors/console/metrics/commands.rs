@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use keyval_commands::statistics::CommandStats;
-use keyval_commands::view::NodeStats;
+use keyval_dispatch::statistics::CommandStats;
+use keyval_dispatch::view::NodeStats;
 
 use super::output::{Histogram, Output};
 use crate::actors::state::activity::command_stats;

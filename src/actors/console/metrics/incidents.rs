@@ -10,7 +10,7 @@ pub fn encode(out: &mut Output<'_>, node: &Node) -> fmt::Result {
     let Some(published) = node.observed() else { return Ok(()) };
     let mut lost = Vec::new();
     let mut flushed = Vec::new();
-    for incident in with_view(node, keyval_commands::mesh::recent_losses) {
+    for incident in with_view(node, keyval_dispatch::mesh::recent_losses) {
         let id = incident.id.to_string();
         match incident.flush {
             Some(flush) => flushed.push((id, flush.database.map(|it| it.to_string()).unwrap_or_default(), flush.keys)),

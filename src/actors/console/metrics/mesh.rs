@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keyval_commands::view::NodeStats;
 use keyval_control::availability::Availability;
 use keyval_control::election::Published;
+use keyval_dispatch::view::NodeStats;
 
 use super::output::Output;
 use crate::actors::state::data_size;

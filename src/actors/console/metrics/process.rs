@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use keyval_commands::view::{KEYVAL_VERSION, NodeStats};
+use keyval_dispatch::view::{KEYVAL_VERSION, NodeStats};
 
 use super::output::Output;
 use crate::actors::state::node::Node;

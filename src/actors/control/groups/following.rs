@@ -1,9 +1,9 @@
 //! Orders what the commander's `Follower` decides: where heads go, and which node Sentinel clients are given.
 
-use keyval_commands::sentinel::{primary_in_use, record_of};
 use keyval_control::election::Published;
 use keyval_control::following::{Decision, Follower};
 use keyval_control::groups::Loads;
+use keyval_dispatch::sentinel::{primary_in_use, record_of};
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 

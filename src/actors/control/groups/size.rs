@@ -9,10 +9,10 @@ use futures_util::future::join_all;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::{KeySize, NodeLoad, show_bytes};
 use keyval_engine::commands::groups::Pattern;
-use keyval_machines::group_size::{SizeEstimate, measured_bytes, measurement};
 use keyval_messages::client::Reply;
 use keyval_messages::node::load::GetLoad;
 use keyval_messages::request::RangeRequest;
+use keyval_store::group_size::{SizeEstimate, measured_bytes, measurement};
 use keyval_types::Database;
 use tokio::sync::mpsc::unbounded_channel;
 

@@ -1,7 +1,7 @@
 //! A node's current figures, for its page in the console. A newer node may add fields.
 
-use keyval_commands::statistics::CommandStats;
-use keyval_commands::view::KEYVAL_VERSION;
+use keyval_dispatch::statistics::CommandStats;
+use keyval_dispatch::view::KEYVAL_VERSION;
 use keyval_settings::ArchiveMode;
 use serde_json::{Value, json};
 

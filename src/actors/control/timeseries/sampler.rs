@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_commands::statistics::Histogram;
-use keyval_commands::view::NodeStats;
+use keyval_dispatch::statistics::Histogram;
+use keyval_dispatch::view::NodeStats;
 use keyval_types::Instant;
 
 use super::{exchange, now_ms};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-use keyval_machines::inspection::MIN_DELAY;
+use keyval_store::inspection::MIN_DELAY;
 use keyval_types::Instant;
 
 use crate::actors::runtime::sync::lock;

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keyval_commands::statistics::{CommandLog, Config, LatencyEvent, LatencyEvents, LogEntry, LogKind};
+use keyval_dispatch::statistics::{CommandLog, Config, LatencyEvent, LatencyEvents, LogEntry, LogKind};
 use keyval_types::{Instant, Now};
 
 use crate::actors::runtime::sync::lock;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock};
 
-use keyval_commands::statistics::LogEntry;
+use keyval_dispatch::statistics::LogEntry;
 use keyval_messages::node::traces::{Trace, TraceRequest, TracedCommand};
 use keyval_types::{Database, Instant};
 use tokio::sync::Notify;

@@ -20,10 +20,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
-use keyval_commands::blocking::Interruption;
 use keyval_control::election;
 use keyval_control::event_log::EventLog;
 use keyval_control::workers::ConnectionPlan;
+use keyval_dispatch::blocking::Interruption;
 use keyval_messages::ownership::NodeDescriptor;
 use keyval_settings::AllSettings;
 use keyval_types::{Instant, Now};

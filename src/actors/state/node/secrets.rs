@@ -5,7 +5,7 @@ use keyval_messages::node::secrets::SecretProofs;
 use keyval_types::NodeId;
 
 use super::Node;
-use crate::actors::state::secrets::Progress;
+use crate::actors::state::secrets::RotationStage;
 
 impl Node {
     pub fn announce_secrets(&self, to: NodeId) {
@@ -21,7 +21,7 @@ impl Node {
     }
 
     /// How far the rotation of the secret is on the roster. None if there is no rotation, or no roster.
-    pub fn secret_rotation(&self) -> Option<Progress> {
+    pub fn secret_rotation(&self) -> Option<RotationStage> {
         let published = self.published()?;
         let peers: Vec<NodeId> = published.dictionary.roster.keys().copied().filter(|id| *id != self.me.id).collect();
         self.secrets.progress(self.now().instant, &peers)

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keyval_commands::view::Identity;
 use keyval_control::compatibility::Compatibility;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::operations::DEFAULT;
 use keyval_control::redis_version::RedisVersion;
+use keyval_dispatch::view::Identity;
 use keyval_engine::commands::scripting::ScriptLimits;
-use keyval_machines::own_limits::OwnLimits;
 use keyval_messages::ownership::NodeDescriptor;
 use keyval_settings::{AllSettings, Container, ScriptSettings};
+use keyval_store::own_limits::OwnLimits;
 use keyval_types::CompressionMode;
 
 /// A container's limit that changes is rounded down to this many leading bits, which bounds the

@@ -31,7 +31,7 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::health::Latest;
 pub use links::Authentication;
 use links::{Links, PeerSecrets};
-pub use progress::Progress;
+pub use progress::RotationStage;
 
 /// How often a node that accepts several secrets announces them.
 pub const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -147,11 +147,11 @@ impl MeshSecrets {
     }
 
     /// How far the rotation is on this node and these peers. None if there is no rotation.
-    pub fn progress(&self, now: Instant, peers: &[NodeId]) -> Option<Progress> {
+    pub fn progress(&self, now: Instant, peers: &[NodeId]) -> Option<RotationStage> {
         let state = lock(&self.state);
         let announced = |peer: &NodeId| state.peers.get(peer).filter(|(expiry, _)| *expiry > now);
         let peers: Vec<_> = peers.iter().map(|peer| (*peer, announced(peer).map(|(_, theirs)| theirs))).collect();
-        Progress::of(&state.secrets, &peers)
+        RotationStage::of(&state.secrets, &peers)
     }
 
     /// Adopts what the files hold, or records why that is not possible.

@@ -7,7 +7,7 @@ use super::links::PeerSecrets;
 
 /// The lists hold peers, never this node. A peer that has announced nothing lately holds the next step back.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum RotationStage {
     /// These peers are not known to accept `mesh.next_secret`.
     NextMissing(Vec<NodeId>),
     /// Every node accepts `mesh.next_secret`. These peers still use the old secret.
@@ -20,7 +20,7 @@ pub enum Progress {
     Elsewhere(Vec<NodeId>),
 }
 
-impl Progress {
+impl RotationStage {
     pub(super) fn of(own: &Secrets, peers: &[(NodeId, Option<&PeerSecrets>)]) -> Option<Self> {
         let not_known_to = |test: &dyn Fn(&PeerSecrets) -> bool| -> Vec<NodeId> {
             peers.iter().filter(|(_, theirs)| !theirs.is_some_and(test)).map(|(peer, _)| *peer).collect()

@@ -72,13 +72,13 @@ fn each_step_is_reported_as_safe_only_when_every_node_has_taken_the_one_before()
         a.progress(NOW, &[B])
     };
     assert_eq!(a.progress(NOW, &[B]), None);
-    assert_eq!(step(&a, secrets("old", "new", "")), Some(Progress::NextMissing(vec![B])));
-    assert_eq!(step(&b, secrets("old", "typo", "")), Some(Progress::NextMissing(vec![B])));
-    assert_eq!(step(&b, secrets("old", "new", "")), Some(Progress::NextAccepted(vec![B])));
-    assert_eq!(a.progress(NOW + ANNOUNCEMENT_LIFE, &[B]), Some(Progress::NextMissing(vec![B])));
-    assert_eq!(step(&a, secrets("new", "new", "old")), Some(Progress::PreviousInUse(vec![B])));
-    assert_eq!(step(&b, secrets("new", "", "old")), Some(Progress::PreviousUnused(vec![B])));
-    assert_eq!(step(&a, secrets("new", "", "")), Some(Progress::Elsewhere(vec![B])));
+    assert_eq!(step(&a, secrets("old", "new", "")), Some(RotationStage::NextMissing(vec![B])));
+    assert_eq!(step(&b, secrets("old", "typo", "")), Some(RotationStage::NextMissing(vec![B])));
+    assert_eq!(step(&b, secrets("old", "new", "")), Some(RotationStage::NextAccepted(vec![B])));
+    assert_eq!(a.progress(NOW + ANNOUNCEMENT_LIFE, &[B]), Some(RotationStage::NextMissing(vec![B])));
+    assert_eq!(step(&a, secrets("new", "new", "old")), Some(RotationStage::PreviousInUse(vec![B])));
+    assert_eq!(step(&b, secrets("new", "", "old")), Some(RotationStage::PreviousUnused(vec![B])));
+    assert_eq!(step(&a, secrets("new", "", "")), Some(RotationStage::Elsewhere(vec![B])));
     assert_eq!(step(&b, secrets("new", "", "")), None);
     assert!(ends.iter_mut().all(is_open));
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_commands::mesh;
 use keyval_control::incidents::{Detector, Reading, is_alarming, is_explained};
+use keyval_dispatch::mesh;
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Disturbance, Report};

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keyval_machines::inspection::{Delay, delays};
 use keyval_messages::node::ServiceResponse;
 use keyval_messages::node::traces::{Phase, TraceCommand, TraceRequest};
+use keyval_store::inspection::{Delay, delays};
 use keyval_types::Instant;
 use tokio::sync::mpsc;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use actix_rt::time::{Instant, sleep_until};
-use keyval_commands::statistics::{CommandId, CommandStats};
-use keyval_commands::{Work, lookup};
 use keyval_control::service::{Outcomes, ServiceMonitor};
+use keyval_dispatch::statistics::{CommandId, CommandStats};
+use keyval_dispatch::{Work, lookup};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::ErrorCode;
 use keyval_types::RangeId;

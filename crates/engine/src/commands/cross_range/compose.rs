@@ -8,7 +8,7 @@ use keyval_messages::client::Reply;
 
 use super::executor::{Command, Executor};
 use super::parts::{owned, with_keys};
-use super::protocol::Step;
+use super::protocol::RangeStep;
 use crate::commands::execute;
 use crate::commands::groups::Locator;
 use crate::keyspace::Keyspace;
@@ -41,7 +41,7 @@ impl Executor<'_> {
         // Moving within the source checks the arguments and the source's type, and shows the element.
         let mut rotation = owned(&args);
         rotation[2] = rotation[1].clone();
-        let element = match self.reply(map.range_of(source), Step::Probe(rotation))? {
+        let element = match self.reply(map.range_of(source), RangeStep::Probe(rotation))? {
             Reply::Bulk(element) => element,
             other => return Ok(other),
         };
@@ -59,7 +59,7 @@ impl Executor<'_> {
     pub(super) fn move_member(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let args = command.call.args;
         let (source, destination, member) = (args[1], args[2], args[3]);
-        let count = |key| (map.range_of(key), Step::Probe(owned(&[b"SCARD", key])));
+        let count = |key| (map.range_of(key), RangeStep::Probe(owned(&[b"SCARD", key])));
         let counts = self.replies(vec![count(source), count(destination)])?;
         if counts[0] == Reply::Integer(0) {
             return Ok(Reply::Integer(0));
@@ -76,12 +76,12 @@ impl Executor<'_> {
 
     /// `XREAD` and `XREADGROUP`: the same command for each stream.
     pub(super) fn read_streams(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
-        let reads = |step: &dyn Fn(Vec<Bytes>) -> Step| {
+        let reads = |step: &dyn Fn(Vec<Bytes>) -> RangeStep| {
             let read = |(number, key)| (map.range_of(key), step(with_keys(command.call, number..number + 1)));
             self.replies(command.call.keys().enumerate().map(read).collect())
         };
         if command.call.command.writes()
-            && let Some(error) = reads(&Step::Probe)?.into_iter().find(is_error)
+            && let Some(error) = reads(&RangeStep::Probe)?.into_iter().find(is_error)
         {
             return Ok(error);
         }

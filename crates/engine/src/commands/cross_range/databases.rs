@@ -12,7 +12,7 @@ use super::executor::{Command, Executor};
 use super::failure::{Failure, malformed};
 use super::gather::Scratch;
 use super::moves::Transfer;
-use super::protocol::{Step, StepResult};
+use super::protocol::{RangeStep, StepResult};
 use crate::commands::generic::{CopyOptions, check_destination, database_number};
 use crate::commands::{
     Args, CommandError, DataCommand, DataWork, Flags, Join, KeyMap, KeyPlaces, ReplyWriter, Route, Txn,
@@ -70,7 +70,8 @@ impl Executor<'_> {
             _ => return Ok(Reply::error("ERR SWAPDB works between pinned databases, and database 0 is sharded")),
         };
         let (large_of_first, large_of_second) = (self.take_large_values(first)?, self.take_large_values(second)?);
-        let [of_first, of_second] = records(self.round(vec![(first, Step::ExportAll), (second, Step::ExportAll)])?)?;
+        let [of_first, of_second] =
+            records(self.round(vec![(first, RangeStep::ExportAll), (second, RangeStep::ExportAll)])?)?;
         // The nodes would keep the keys of a `Change::Clear` as flushed, and a restore would bring them back.
         let deletions = |old: &[Change]| -> Vec<Change> {
             let keys = old.iter().map(ChangeRef::from).filter(|it| !it.is_element()).filter_map(ChangeRef::key);
@@ -89,7 +90,7 @@ impl Executor<'_> {
     fn take_large_values(&self, range: RangeId) -> Result<Scratch, Failure> {
         let mut scratch = self.scratch();
         self.require_certainty()?;
-        let Reply::Array(keys) = self.reply(range, Step::LargeKeys)? else { return Err(malformed()) };
+        let Reply::Array(keys) = self.reply(range, RangeStep::LargeKeys)? else { return Err(malformed()) };
         let key = |key| if let Reply::Bulk(key) = key { Ok((key, true)) } else { Err(malformed()) };
         let keys: BTreeMap<Bytes, bool> = keys.into_iter().map(key).collect::<Result<_, _>>()?;
         if !keys.is_empty() {
@@ -107,8 +108,8 @@ impl Executor<'_> {
     }
 }
 
-fn write(changes: Vec<Change>) -> Step {
-    Step::Write { changes, messages: Vec::new(), needs_memory: false }
+fn write(changes: Vec<Change>) -> RangeStep {
+    RangeStep::Write { changes, messages: Vec::new(), needs_memory: false }
 }
 
 fn records(results: Vec<StepResult>) -> Result<[Vec<Change>; 2], Failure> {

@@ -19,7 +19,7 @@ use super::failure::MAX_BYTES;
 use super::intent::IntentHeader;
 use super::pages::{Page, large_keys};
 use super::placeholders::{self, Base, id_of, size_of_changes, stage};
-use super::protocol::{Plan, Step, StepResult};
+use super::protocol::{Plan, RangeStep, StepResult};
 use super::staging::Staged;
 use super::usage::{self, Presence};
 use crate::commands::tally::{Observation, ScriptCalls};
@@ -97,16 +97,16 @@ pub struct StepContext<'a> {
 
 /// The steps of a request that a head locks and runs. While a client monitors, those are only the certain ones, because it must see
 /// exactly the commands that scripts call, in their order.
-pub fn steps_to_run<'s>(steps: &'s [Step], plan: Plan, log: &ChangeLog) -> &'s [Step] {
+pub fn steps_to_run<'s>(steps: &'s [RangeStep], plan: Plan, log: &ChangeLog) -> &'s [RangeStep] {
     if log.tally.is_monitored() { &steps[..plan.certain.min(steps.len())] } else { steps }
 }
 
 /// The keys that steps access.
-pub fn locks_of(steps: &[Step]) -> LockSet {
+pub fn locks_of(steps: &[RangeStep]) -> LockSet {
     let mut keys = BTreeSet::new();
     for step in steps {
         match step {
-            Step::Command { arguments, .. } | Step::Probe(arguments) => {
+            RangeStep::Command { arguments, .. } | RangeStep::Probe(arguments) => {
                 let args = arg_list(arguments);
                 let Some(command) = Txn::lookup(Args(&args)).filter(|command| command.takes(args.len())) else {
                     continue;
@@ -116,17 +116,17 @@ pub fn locks_of(steps: &[Step]) -> LockSet {
                 }
                 keys.extend(command.key_places(arguments).map(|index| arguments[index].clone()));
             }
-            Step::Unchanged(key, _)
-            | Step::Export { key, .. }
-            | Step::ExportPage { key, .. }
-            | Step::Inspect(key)
-            | Step::Stage { key, .. } => _ = keys.insert(key.clone()),
-            Step::Cleared(_) | Step::CountKeys => {}
-            Step::Read(read) => _ = keys.insert(read.key.clone()),
-            Step::Adopt { header, .. } => keys.extend(ChangeRef::from(header).key().map(Bytes::copy_from_slice)),
-            Step::ExportAll | Step::LargeKeys | Step::CountSlots { .. } => return LockSet::All,
-            Step::Write { changes, .. } if changes.contains(&Change::Clear) => return LockSet::All,
-            Step::Write { changes, .. } => {
+            RangeStep::Unchanged(key, _)
+            | RangeStep::Export { key, .. }
+            | RangeStep::ExportPage { key, .. }
+            | RangeStep::Inspect(key)
+            | RangeStep::Stage { key, .. } => _ = keys.insert(key.clone()),
+            RangeStep::Cleared(_) | RangeStep::CountKeys => {}
+            RangeStep::Read(read) => _ = keys.insert(read.key.clone()),
+            RangeStep::Adopt { header, .. } => keys.extend(ChangeRef::from(header).key().map(Bytes::copy_from_slice)),
+            RangeStep::ExportAll | RangeStep::LargeKeys | RangeStep::CountSlots { .. } => return LockSet::All,
+            RangeStep::Write { changes, .. } if changes.contains(&Change::Clear) => return LockSet::All,
+            RangeStep::Write { changes, .. } => {
                 let of_keys = changes.iter().map(ChangeRef::from).filter(|change| !change.is_element());
                 keys.extend(of_keys.filter_map(ChangeRef::key).map(Bytes::copy_from_slice));
             }
@@ -229,25 +229,26 @@ impl Draft {
     /// Leaves `keyspace` as it was. Afterwards `log` holds only newly staged elements, which the caller must commit, or else drop the draft.
     pub fn run(
         &mut self,
-        (steps, plan): (&[Step], Plan),
+        (steps, plan): (&[RangeStep], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
         context: StepContext<'_>,
     ) -> Vec<StepResult> {
         self.rewind(plan.keep);
-        if let Some(Step::Adopt { header, messages }) = steps.first() {
+        if let Some(RangeStep::Adopt { header, messages }) = steps.first() {
             let is_flushed = self.locks_all && self.changes.contains(&Change::Clear);
             let Some(changes) = self.staged.adopt(header, is_flushed, keyspace) else {
                 return vec![StepResult::Refused(nothing_staged())];
             };
             // A private copy lacks the elements that were staged after it was taken.
             (self.copy, self.replayed) = (None, 0);
-            let write = Step::Write { changes, messages: messages.clone(), needs_memory: false };
+            let write = RangeStep::Write { changes, messages: messages.clone(), needs_memory: false };
             return self.run_privately((&[write], plan), (keyspace, log), context);
         }
-        let private = steps.iter().take_while(|step| !matches!(step, Step::Stage { .. } | Step::Adopt { .. })).count();
+        let private =
+            steps.iter().take_while(|step| !matches!(step, RangeStep::Stage { .. } | RangeStep::Adopt { .. })).count();
         let mut results = self.run_privately((&steps[..private], plan), (keyspace, log), context);
         let is_complete = results.len() == private && !matches!(results.last(), Some(StepResult::Refused(_)));
-        if let Some(step @ Step::Stage { is_first, elements, ignores_limit, .. }) =
+        if let Some(step @ RangeStep::Stage { is_first, elements, ignores_limit, .. }) =
             steps.get(private).filter(|_| is_complete)
         {
             let refusal = context.out_of_memory.filter(|_| !ignores_limit);
@@ -265,7 +266,7 @@ impl Draft {
     /// Runs steps on the locked keys with the draft's changes. Leaves `keyspace` and `log` as they were.
     fn run_privately(
         &mut self,
-        (steps, plan): (&[Step], Plan),
+        (steps, plan): (&[RangeStep], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
         context: StepContext<'_>,
     ) -> Vec<StepResult> {
@@ -273,7 +274,7 @@ impl Draft {
             return Vec::new();
         }
         // The many pages of a large value need no replay, unless the draft has changed that value.
-        if let [Step::ExportPage { key, from: 1.. }] = steps
+        if let [RangeStep::ExportPage { key, from: 1.. }] = steps
             && self.copy.is_none()
             && !self.has_changed(key, keyspace)
         {
@@ -322,7 +323,7 @@ impl Draft {
     /// Runs the steps, and adds their changes and messages to the draft.
     fn record(
         &mut self,
-        (steps, plan): (&[Step], Plan),
+        (steps, plan): (&[RangeStep], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
         mut base: Base,
         context: StepContext<'_>,
@@ -356,9 +357,9 @@ impl Draft {
         results
     }
 
-    fn add(&mut self, step: &Step, result: &StepResult, changes: Vec<Change>, messages: Vec<Publication>) {
+    fn add(&mut self, step: &RangeStep, result: &StepResult, changes: Vec<Change>, messages: Vec<Publication>) {
         let command = match step {
-            Step::Command { arguments, is_scripted: true, .. } => Txn::lookup(Args(&arg_list(arguments))),
+            RangeStep::Command { arguments, is_scripted: true, .. } => Txn::lookup(Args(&arg_list(arguments))),
             _ => None,
         };
         let call = command.map(|command| (command, matches!(result, StepResult::Reply(Reply::Error(_)))));
@@ -367,7 +368,7 @@ impl Draft {
         self.bytes += size_of_changes(&changes);
         self.bytes += messages.iter().map(|it| it.channel.len() + it.message.len()).sum::<usize>();
         self.changes.extend(changes);
-        if let Step::Write { changes, .. } = step {
+        if let RangeStep::Write { changes, .. } = step {
             self.changes.extend(changes.iter().filter(|change| usage::is_note((*change).into())).cloned());
         }
         self.messages.extend(messages);
@@ -376,40 +377,42 @@ impl Draft {
 
 /// `room` is how many more bytes the results may take.
 pub(super) fn run_step(
-    step: &Step,
+    step: &RangeStep,
     (keyspace, log): (&mut Keyspace, &mut ChangeLog),
     context: StepContext<'_>,
     room: &mut usize,
 ) -> Result<StepResult, Stop> {
-    if let (Step::Command { needs_memory: true, .. } | Step::Write { needs_memory: true, .. }, Some(refusal)) =
-        (step, context.out_of_memory)
+    if let (
+        RangeStep::Command { needs_memory: true, .. } | RangeStep::Write { needs_memory: true, .. },
+        Some(refusal),
+    ) = (step, context.out_of_memory)
     {
         return Err(Stop::Refused(refusal.clone()));
     }
     let mut txn = Txn::begin(keyspace, log, context.calls);
     let reply = match step {
-        Step::Command { arguments, is_scripted, .. } => run_command(&mut txn, arguments, *is_scripted)?,
-        Step::Probe(arguments) => {
+        RangeStep::Command { arguments, is_scripted, .. } => run_command(&mut txn, arguments, *is_scripted)?,
+        RangeStep::Probe(arguments) => {
             let start = txn.savepoint();
             let reply = run_command(&mut txn, arguments, false)?;
             txn.roll_back_to(start);
             reply
         }
-        Step::Unchanged(key, token) => {
+        RangeStep::Unchanged(key, token) => {
             let start = txn.savepoint();
             txn.peek(key);
             let has_expired = txn.changed_bytes_since(start) > 0;
             Reply::Integer((!has_expired && (context.is_unchanged)(key, *token)).into())
         }
-        Step::Read(read) => read.run(&mut txn),
-        Step::Inspect(key) => Presence::of(&mut txn, key).into_reply(),
-        Step::Cleared(_) => Reply::ok(),
-        Step::Export { key, .. } => {
+        RangeStep::Read(read) => read.run(&mut txn),
+        RangeStep::Inspect(key) => Presence::of(&mut txn, key).into_reply(),
+        RangeStep::Cleared(_) => Reply::ok(),
+        RangeStep::Export { key, .. } => {
             let record =
                 txn.peek(key).map(|entry| ChangeRef::Put(key, DataRef::Among(b""), entry.expires_ms).to_change());
             return Ok(StepResult::Records(record.into_iter().collect()));
         }
-        Step::ExportPage { key, from } => {
+        RangeStep::ExportPage { key, from } => {
             if *from == 0 && txn.peek(key).is_some() {
                 txn.touch(key);
             }
@@ -417,17 +420,19 @@ pub(super) fn run_step(
             *room = room.checked_sub(page.bytes()).ok_or(Stop::NoRoom)?;
             return Ok(page);
         }
-        Step::Stage { .. } | Step::Adopt { .. } => return Err(Stop::Refused(nothing_staged())),
-        Step::LargeKeys => Reply::Array(large_keys(txn.keyspace(), context.page_elements).map(Reply::Bulk).collect()),
-        Step::CountKeys => Reply::Integer(txn.keyspace().len() as i64),
-        Step::CountSlots { sharded, ranges } => {
+        RangeStep::Stage { .. } | RangeStep::Adopt { .. } => return Err(Stop::Refused(nothing_staged())),
+        RangeStep::LargeKeys => {
+            Reply::Array(large_keys(txn.keyspace(), context.page_elements).map(Reply::Bulk).collect())
+        }
+        RangeStep::CountKeys => Reply::Integer(txn.keyspace().len() as i64),
+        RangeStep::CountSlots { sharded, ranges } => {
             let is_counted = |key: &[u8]| ranges.contains(&RangeId::of_key(key, usize::from(*sharded)));
             Reply::Integer(txn.keyspace().count(is_counted) as i64)
         }
-        Step::ExportAll => {
+        RangeStep::ExportAll => {
             return placeholders::export(txn.keyspace(), room).map(StepResult::Records).ok_or(Stop::NoRoom);
         }
-        Step::Write { changes, messages, .. } => {
+        RangeStep::Write { changes, messages, .. } => {
             placeholders::apply(changes, messages, keyspace, log);
             Reply::ok()
         }

@@ -8,7 +8,7 @@ use keyval_types::{Database, RangeId};
 
 use super::draft::locks_of;
 use super::layout::Layout;
-use super::protocol::Step;
+use super::protocol::RangeStep;
 use crate::commands::groups::Locator;
 use crate::commands::{Args, Call, transaction};
 
@@ -68,7 +68,7 @@ impl Witness {
         transaction::any_queued(request, counts).unwrap_or_else(|| counts(request)).then(Self::default)
     }
 
-    pub fn observe(&mut self, steps: &[(RangeId, Step)], layout: Layout<'_>) {
+    pub fn observe(&mut self, steps: &[(RangeId, RangeStep)], layout: Layout<'_>) {
         let (map, room) = (layout.locator(Database::ZERO), MAX_OBSERVED_STEPS - self.steps);
         for (_, step) in steps.iter().filter(|(range, _)| layout.is_of_database_zero(*range)).take(room) {
             self.steps += 1;

@@ -16,7 +16,7 @@ use keyval_types::{Address, Database, Now, RangeId};
 use super::evidence::Witness;
 use super::lookahead::Lookahead;
 use super::parts::owned;
-use super::protocol::{Step, StepResult};
+use super::protocol::{RangeStep, StepResult};
 use super::ranges::Ranges;
 use super::reach;
 use super::whereabouts::Whereabouts;
@@ -147,8 +147,8 @@ impl<'a> Command<'a> {
     }
 
     /// A step that does a part of this command's work.
-    pub fn step(&self, arguments: Vec<Bytes>) -> Step {
-        Step::Command { arguments, needs_memory: self.needs_memory, is_scripted: self.is_scripted }
+    pub fn step(&self, arguments: Vec<Bytes>) -> RangeStep {
+        RangeStep::Command { arguments, needs_memory: self.needs_memory, is_scripted: self.is_scripted }
     }
 }
 
@@ -156,7 +156,7 @@ impl Executor<'_> {
     /// Runs steps in one round, in their order within each range. Returns one result for each.
     ///
     /// The results may be guesses, and the transaction then runs again. So any result of the right type must be tolerated.
-    pub fn round(&self, mut steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
+    pub fn round(&self, mut steps: Vec<(RangeId, RangeStep)>) -> Result<Vec<StepResult>, Failure> {
         let Some((first, _)) = steps.first() else { return Ok(Vec::new()) };
         self.settle_at(*first);
         let in_use = steps.iter().map(|(range, _)| range.0.saturating_add(1)).fold(self.ranges_in_use.get(), u16::max);
@@ -169,7 +169,7 @@ impl Executor<'_> {
     }
 
     /// Like [`Executor::round`], but runs the steps where they are addressed to, wherever their keys are.
-    pub fn send(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
+    pub fn send(&self, steps: Vec<(RangeId, RangeStep)>) -> Result<Vec<StepResult>, Failure> {
         if steps.is_empty() { Ok(Vec::new()) } else { self.lookahead.borrow_mut().round(steps, self.ranges) }
     }
 
@@ -203,13 +203,13 @@ impl Executor<'_> {
     }
 
     /// Like [`Executor::round`], for steps that reply.
-    pub fn replies(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<Reply>, Failure> {
+    pub fn replies(&self, steps: Vec<(RangeId, RangeStep)>) -> Result<Vec<Reply>, Failure> {
         let reply = |result| if let StepResult::Reply(reply) = result { Ok(reply) } else { Err(malformed()) };
         self.round(steps)?.into_iter().map(reply).collect()
     }
 
     /// Runs one step.
-    pub fn reply(&self, range: RangeId, step: Step) -> Result<Reply, Failure> {
+    pub fn reply(&self, range: RangeId, step: RangeStep) -> Result<Reply, Failure> {
         self.replies(vec![(range, step)])?.pop().ok_or_else(malformed)
     }
 
@@ -298,11 +298,11 @@ impl Executor<'_> {
     }
 
     /// Whether a check concerns a key that belongs to another range than when it was watched. The old range misses its changes.
-    fn has_left(&self, range: RangeId, check: &Step) -> bool {
+    fn has_left(&self, range: RangeId, check: &RangeStep) -> bool {
         let map = self.layout.locator(Database::ZERO);
         self.layout.groups.is_some()
             && self.layout.is_of_database_zero(range)
-            && matches!(check, Step::Unchanged(key, _) if map.range_of(key) != range)
+            && matches!(check, RangeStep::Unchanged(key, _) if map.range_of(key) != range)
     }
 
     fn script(&self, command: Command<'_>) -> Result<Reply, Failure> {
@@ -350,7 +350,7 @@ const MAX_ROUND_STEPS: usize = 32_768;
 /// The progress of an `EXEC`.
 struct Round {
     /// Not sent yet.
-    steps: Vec<(RangeId, Step)>,
+    steps: Vec<(RangeId, RangeStep)>,
     /// How many of those, at the front, check watched keys.
     checks: usize,
     replies: Vec<Reply>,
@@ -376,11 +376,11 @@ impl Round {
     }
 }
 
-fn watch_checks(request: Args<'_>) -> Result<Vec<(RangeId, Step)>, Failure> {
+fn watch_checks(request: Args<'_>) -> Result<Vec<(RangeId, RangeStep)>, Failure> {
     let (watched, _) = transaction::split_exec(request).ok_or_else(malformed)?;
     let check = |(range, (key, token)): (RangeId, (&[u8], Option<transaction::WatchToken>))| {
         let token = token.map(|token| LockToken { epoch: token.epoch, serial: token.serial }).ok_or_else(malformed)?;
-        Ok((range, Step::Unchanged(Bytes::copy_from_slice(key), token)))
+        Ok((range, RangeStep::Unchanged(Bytes::copy_from_slice(key), token)))
     };
     reach::watched_ranges(request).zip(watched.iter()).map(check).collect()
 }

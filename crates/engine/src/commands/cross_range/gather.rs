@@ -16,7 +16,7 @@ use super::failure::{Failure, MAX_KEYS, too_many_keys};
 use super::moves::{Destination, first_page, page_of};
 use super::pages::{FIRST_PAGE_ELEMENTS, Page};
 use super::placeholders::Base;
-use super::protocol::Step;
+use super::protocol::RangeStep;
 use crate::commands::groups::Locator;
 use crate::commands::{Call, ChangeLog, Txn};
 use crate::keyspace::{Amount, DiscardedKeyspace, Keyspace};
@@ -77,7 +77,7 @@ impl Executor<'_> {
         messages: Vec<Publication>,
     ) -> Result<(), Failure> {
         let Some(key) = command.call.keys().next().filter(|_| !messages.is_empty()) else { return Ok(()) };
-        self.reply(map.range_of(key), Step::Write { changes: Vec::new(), messages, needs_memory: false }).map(drop)
+        self.reply(map.range_of(key), RangeStep::Write { changes: Vec::new(), messages, needs_memory: false }).map(drop)
     }
 
     pub(super) fn txn<'t>(&self, scratch: &'t mut Scratch, command: Command<'_>) -> Txn<'t> {
@@ -133,7 +133,7 @@ impl Executor<'_> {
         loop {
             base.put(&page.records, &mut scratch.keyspace);
             let Some(from) = page.next else { return Ok(()) };
-            page = page_of(self.round(vec![(range, Step::ExportPage { key: key.clone(), from })])?.pop())?;
+            page = page_of(self.round(vec![(range, RangeStep::ExportPage { key: key.clone(), from })])?.pop())?;
         }
     }
 

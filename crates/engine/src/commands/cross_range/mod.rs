@@ -12,7 +12,7 @@
 //! has found. `usage` carries a key's idle time along. `evidence` notes which keys would gain from a group.
 //!
 //! On each head, a [`Draft`] runs the steps and keeps their changes out of the keyspace until they become an `intent`. Locks and the
-//! commit protocol are in `keyval-machines`, and [`batch`] has the requests of that protocol.
+//! commit protocol are in `keyval-store`, and [`batch`] has the requests of that protocol.
 //!
 //! Commands that need no other range's data take no steps. A [`Division`] assigns them to their ranges, where a [`Trial`] makes them
 //! an intent at once. Scripts on small declared keys get there too: `optimistic` runs them on [`Copies`], and the trials check
@@ -70,7 +70,7 @@ pub use oversized::{is_oversized, may_be_oversized};
 pub use pages::Page;
 pub use parts::with_keys;
 pub use placeholders::apply;
-pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
+pub use protocol::{ParticipantReply, ParticipantRequest, Plan, RangeStep, StepResult};
 pub use ranges::{Ranges, Results, Work};
 pub use reach::{Confinement, Footprint, any_range, exec_request, may_escape, watched_ranges, widen};
 pub use staging::Garbage;

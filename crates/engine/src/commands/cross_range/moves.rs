@@ -12,7 +12,7 @@ use keyval_types::{Database, KeyspaceEvents, RangeId};
 use super::executor::{Command, Executor};
 use super::failure::{Failure, malformed};
 use super::pages::Page;
-use super::protocol::{Step, StepResult};
+use super::protocol::{RangeStep, StepResult};
 use crate::commands::generic::{CopyOptions, same_objects};
 use crate::commands::groups::Locator;
 use crate::commands::{CommandError, Outbox};
@@ -49,12 +49,15 @@ impl Destination {
     }
 
     /// The step for a page other than the last, unless the page is empty.
-    pub fn stage(&mut self, elements: Vec<Change>) -> Option<(RangeId, Step)> {
+    pub fn stage(&mut self, elements: Vec<Change>) -> Option<(RangeId, RangeStep)> {
         if elements.is_empty() {
             return None;
         }
         let is_first = !std::mem::replace(&mut self.has_staged, true);
-        Some((self.range, Step::Stage { key: self.key.clone(), is_first, elements, ignores_limit: self.ignores_limit }))
+        Some((
+            self.range,
+            RangeStep::Stage { key: self.key.clone(), is_first, elements, ignores_limit: self.ignores_limit },
+        ))
     }
 
     /// The steps for the last page. They delete the key if the page has no value.
@@ -63,7 +66,7 @@ impl Destination {
         mut changes: Vec<Change>,
         messages: Vec<Publication>,
         needs_memory: bool,
-    ) -> Vec<(RangeId, Step)> {
+    ) -> Vec<(RangeId, RangeStep)> {
         let record = match changes.pop() {
             Some(Change::Put(_, value)) => Change::Put(self.key.clone(), value),
             Some(Change::PutCollection(_, value)) => Change::PutCollection(self.key.clone(), value),
@@ -71,15 +74,15 @@ impl Destination {
         };
         if !self.has_staged {
             changes.push(record);
-            return vec![(self.range, Step::Write { changes, messages, needs_memory })];
+            return vec![(self.range, RangeStep::Write { changes, messages, needs_memory })];
         }
-        self.stage(changes).into_iter().chain([(self.range, Step::Adopt { header: record, messages })]).collect()
+        self.stage(changes).into_iter().chain([(self.range, RangeStep::Adopt { header: record, messages })]).collect()
     }
 }
 
 /// The step that reads the first page of a key, or only its existence and expiry.
-pub(super) fn first_page(key: Bytes, with_value: bool) -> Step {
-    if with_value { Step::ExportPage { key, from: 0 } } else { Step::Export { key, with_value } }
+pub(super) fn first_page(key: Bytes, with_value: bool) -> RangeStep {
+    if with_value { RangeStep::ExportPage { key, from: 0 } } else { RangeStep::Export { key, with_value } }
 }
 
 /// The page in the result of an export.
@@ -142,7 +145,7 @@ impl Executor<'_> {
         let mut destination = Destination::new(target_range, target_key);
         while let Some(from) = page.next {
             // The read goes first, because a head ends a request after it has staged a page.
-            let mut steps = vec![(source_range, Step::ExportPage { key: source_key.clone(), from })];
+            let mut steps = vec![(source_range, RangeStep::ExportPage { key: source_key.clone(), from })];
             steps.extend(destination.stage(page.records));
             page = page_of(self.round(steps)?.into_iter().next())?;
         }
@@ -154,7 +157,7 @@ impl Executor<'_> {
         let mut steps = destination.finish(page.records, messages, command.needs_memory);
         if !matches!(transfer, Transfer::Copy { .. }) {
             let changes = vec![Change::Delete(source_key)];
-            steps.push((source_range, Step::Write { changes, messages: Vec::new(), needs_memory: false }));
+            steps.push((source_range, RangeStep::Write { changes, messages: Vec::new(), needs_memory: false }));
         }
         self.round(steps)?;
         Ok(if transfer == Transfer::Rename { Reply::ok() } else { Reply::Integer(1) })

@@ -32,7 +32,7 @@ pub enum ParticipantRequest {
         /// The token from the head's previous reply. None in the transaction attempt's first request to this range.
         token: Option<LockToken>,
         /// The operations to run in this range, in order.
-        steps: Vec<Step>,
+        steps: Vec<RangeStep>,
         /// Without a plan, all steps are certain, and no earlier one is undone.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plan: Option<Plan>,
@@ -61,7 +61,7 @@ pub struct Plan {
 
 /// A part of a transaction that concerns one range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Step {
+pub enum RangeStep {
     /// Runs a data command.
     Command {
         /// The command's name and arguments.
@@ -143,7 +143,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-impl Step {
+impl RangeStep {
     /// Whether the step may be sent before it is known to be needed. That excludes steps that lock a whole range.
     pub(super) fn is_guessable(&self) -> bool {
         match self {
@@ -184,7 +184,7 @@ impl Step {
     }
 }
 
-/// The result of a [`Step`].
+/// The result of a [`RangeStep`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum StepResult {
     /// A command's reply.
@@ -193,7 +193,7 @@ pub enum StepResult {
     Records(Vec<Change>),
     /// The step was refused with this error, and neither it nor the following steps  had an effect.
     Refused(Reply),
-    /// The result of [`Step::ExportPage`].
+    /// The result of [`RangeStep::ExportPage`].
     Page(Page),
 }
 

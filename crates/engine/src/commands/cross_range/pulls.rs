@@ -20,7 +20,7 @@ use super::draft::locks_of;
 use super::executor::{Command, Executor};
 use super::failure::Failure;
 use super::moves::{Destination, page_of};
-use super::protocol::Step;
+use super::protocol::RangeStep;
 use super::usage::{self, Presence, Usage};
 use super::whereabouts::Finding;
 use crate::commands::groups::{Locator, Place};
@@ -76,7 +76,7 @@ impl Executor<'_> {
     }
 
     /// Pulls the keys of a round, and readdresses the steps for those that stay at their sources.
-    pub(super) fn pull_for_steps(&self, steps: &mut [(RangeId, Step)]) -> Result<(), Failure> {
+    pub(super) fn pull_for_steps(&self, steps: &mut [(RangeId, RangeStep)]) -> Result<(), Failure> {
         let keys: Vec<BTreeSet<Bytes>> = steps.iter().map(|(range, step)| self.keys_of(*range, step)).collect();
         self.pull(keys.iter().flatten().filter(|key| self.must_inspect(key)).cloned().collect())?;
         let mut whereabouts = self.whereabouts.borrow_mut();
@@ -86,7 +86,7 @@ impl Executor<'_> {
                 *range = source;
             }
             whereabouts.note_needed(*range);
-            self.is_staging.set(self.is_staging.get() || matches!(step, Step::Stage { .. }));
+            self.is_staging.set(self.is_staging.get() || matches!(step, RangeStep::Stage { .. }));
         }
         Ok(())
     }
@@ -102,8 +102,8 @@ impl Executor<'_> {
     }
 
     /// The keys of database 0 that a step reads or writes. The check of a watched key belongs to the range that watches it.
-    fn keys_of(&self, range: RangeId, step: &Step) -> BTreeSet<Bytes> {
-        let is_use = self.layout.is_of_database_zero(range) && !matches!(step, Step::Unchanged(..));
+    fn keys_of(&self, range: RangeId, step: &RangeStep) -> BTreeSet<Bytes> {
+        let is_use = self.layout.is_of_database_zero(range) && !matches!(step, RangeStep::Unchanged(..));
         match is_use.then(|| locks_of(std::slice::from_ref(step))) {
             Some(LockSet::Keys(keys)) => keys,
             _ => BTreeSet::new(),
@@ -156,7 +156,7 @@ impl Executor<'_> {
         };
         let places: Vec<_> = keys.into_iter().filter_map(locate).collect();
         let steps = places.iter().flat_map(|(key, source, destination)| {
-            [*source, *destination].map(|range| (range, Step::Inspect(key.clone())))
+            [*source, *destination].map(|range| (range, RangeStep::Inspect(key.clone())))
         });
         let mut results = self.send(steps.collect())?.into_iter();
         let (mut whereabouts, mut inspected) = (self.whereabouts.borrow_mut(), Vec::new());
@@ -189,7 +189,7 @@ impl Executor<'_> {
 
     /// Moves keys. Those of one page share two rounds.
     fn move_batch(&self, batch: &[Move], is_sweep: bool) -> Result<(), Failure> {
-        let export = |it: &Move, from| (it.source, Step::ExportPage { key: it.key.clone(), from });
+        let export = |it: &Move, from| (it.source, RangeStep::ExportPage { key: it.key.clone(), from });
         let first_pages = self.send(batch.iter().map(|it| export(it, 0)).collect())?;
         let (mut writes, mut deletions) = (Vec::new(), Vec::new());
         for (it, result) in batch.iter().zip(first_pages) {
@@ -230,6 +230,6 @@ fn batch_length(moves: &[Move]) -> usize {
     fitting.count().max(1).min(moves.len())
 }
 
-fn write(change: Change) -> Step {
-    Step::Write { changes: vec![change], messages: Vec::new(), needs_memory: false }
+fn write(change: Change) -> RangeStep {
+    RangeStep::Write { changes: vec![change], messages: Vec::new(), needs_memory: false }
 }

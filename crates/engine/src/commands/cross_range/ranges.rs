@@ -3,7 +3,7 @@
 use keyval_types::RangeId;
 
 use super::failure::Failure;
-use super::protocol::{Plan, Step, StepResult};
+use super::protocol::{Plan, RangeStep, StepResult};
 
 /// What the head of one range is asked to run.
 #[derive(Debug)]
@@ -11,7 +11,7 @@ pub struct Work {
     /// The range.
     pub range: RangeId,
     /// The steps, in order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<RangeStep>,
     /// Filled in once the wave is complete.
     pub plan: Option<Plan>,
 }

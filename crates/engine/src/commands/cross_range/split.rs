@@ -11,7 +11,7 @@ use super::division;
 use super::executor::{Command, Executor};
 use super::failure::{Failure, is_error, malformed};
 use super::parts::owned;
-use super::protocol::Step;
+use super::protocol::RangeStep;
 use crate::commands::groups::Locator;
 use crate::commands::{Join, errors};
 
@@ -31,12 +31,12 @@ impl Executor<'_> {
             parts.entry(*range).or_insert_with(|| owned(&args[..1])).extend(owned(piece));
         }
         parts.values_mut().for_each(|part| part.extend(owned(shared)));
-        let run = |step: &dyn Fn(Vec<Bytes>) -> Step| {
+        let run = |step: &dyn Fn(Vec<Bytes>) -> RangeStep| {
             self.replies(parts.iter().map(|(range, part)| (*range, step(part.clone()))).collect())
         };
         // An error in one part must leave the others without effect.
         if name == "json.mset"
-            && let Some(error) = run(&Step::Probe)?.into_iter().find(is_error)
+            && let Some(error) = run(&RangeStep::Probe)?.into_iter().find(is_error)
         {
             return Ok(error);
         }

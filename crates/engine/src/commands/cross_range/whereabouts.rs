@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use keyval_types::RangeId;
 
-use super::protocol::Step;
+use super::protocol::RangeStep;
 
 /// Where the steps of an attempt find a moving key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,14 +82,14 @@ impl Whereabouts {
     }
 
     /// The steps that tell each destination which keys are not at their sources (guard K2 in docs/internals/protocol.md).
-    pub fn cleared(&self) -> Vec<(RangeId, Step)> {
+    pub fn cleared(&self) -> Vec<(RangeId, RangeStep)> {
         let mut keys: BTreeMap<RangeId, Vec<Bytes>> = BTreeMap::new();
         for (key, finding) in self.findings.iter().filter(|_| !self.distrusts_absences) {
             if let Finding::NotAtSource(destination) = finding {
                 keys.entry(*destination).or_default().push(key.clone());
             }
         }
-        keys.into_iter().map(|(range, keys)| (range, Step::Cleared(keys))).collect()
+        keys.into_iter().map(|(range, keys)| (range, RangeStep::Cleared(keys))).collect()
     }
 
     /// The keys that the attempt has read at their sources.

@@ -9,7 +9,7 @@ use twox_hash::XxHash3_64;
 use super::executor::{Command, Executor};
 use super::failure::{Failure, malformed};
 use super::parts::owned;
-use super::protocol::Step;
+use super::protocol::RangeStep;
 use super::split::join_replies;
 use crate::commands::groups::{GroupTable, Locator, RuleState, ScanOrder};
 use crate::commands::scan::Scan;
@@ -47,11 +47,11 @@ impl Executor<'_> {
             !is_alone || group.is_some_and(|group| group.rules.iter().any(|rule| rule.state != RuleState::Settled))
         };
         let step = |range: RangeId| match &own {
-            Some(own) if !is_sharded(range) => Step::CountSlots { sharded: sharded as u16, ranges: own.clone() },
+            Some(own) if !is_sharded(range) => RangeStep::CountSlots { sharded: sharded as u16, ranges: own.clone() },
             _ if is_locked(&range) => {
-                Step::Command { arguments: vec!["DBSIZE".into()], needs_memory: false, is_scripted: false }
+                RangeStep::Command { arguments: vec!["DBSIZE".into()], needs_memory: false, is_scripted: false }
             }
-            _ => Step::CountKeys,
+            _ => RangeStep::CountKeys,
         };
         let asked =
             map.ranges().filter(|range| !is_sharded(*range) || own.as_ref().is_none_or(|own| own.contains(range)));

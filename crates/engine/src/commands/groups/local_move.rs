@@ -20,7 +20,7 @@ pub struct LocalMoves {
 
 /// What has become of a key that should move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum MoveOutcome {
     /// The change log has its move.
     Moved,
     /// Its source has no record of it.
@@ -38,10 +38,10 @@ impl LocalMoves {
         keyspaces: &mut impl Keyspaces,
         log: &mut ChangeLog,
         wall_ms: u64,
-    ) -> Progress {
+    ) -> MoveOutcome {
         let origin = keyspaces.keyspace(source);
         let target = keyspaces.keyspace(destination);
-        let Some(sample) = origin.usage(key) else { return Progress::Absent };
+        let Some(sample) = origin.usage(key) else { return MoveOutcome::Absent };
         let large = sample.entry.collection_id().and(origin.collection(sample.entry));
         let bytes = self.bytes + sample.bytes;
         let elements = self.elements + large.map_or(0, |large| large.len());
@@ -50,7 +50,7 @@ impl LocalMoves {
             || sample.entry.is_expired(wall_ms)
             || target.peek(key).is_some()
         {
-            return Progress::Left;
+            return MoveOutcome::Left;
         }
         *self = Self { keys: self.keys + 1, bytes, elements };
         let idle_seconds = u64::from(sample.idle);
@@ -62,7 +62,7 @@ impl LocalMoves {
         log.delete(origin.hint(key), key);
         log.apply_early(keyspaces);
         keyspaces.keyspace_mut(destination).set_usage(key, idle_seconds, Some(frequency));
-        Progress::Moved
+        MoveOutcome::Moved
     }
 }
 

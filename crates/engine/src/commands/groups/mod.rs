@@ -24,5 +24,5 @@ pub use keyval_keymap::{
     group_range,
 };
 pub use listing::Listing;
-pub use local_move::{LocalMoves, Progress, for_each_named_key};
+pub use local_move::{LocalMoves, MoveOutcome, for_each_named_key};
 pub use scan::ScanOrder;

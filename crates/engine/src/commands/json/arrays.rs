@@ -5,7 +5,7 @@ use keyval_messages::client::Reply;
 use super::format::{Expander, Format};
 use super::{CHANGE, GROW, NO_ARRAY, Update, check_nesting, integer_or, to_text, with_length, work};
 use crate::commands::{Args, CommandError, DataCommand, ReplyWriter, Txn};
-use crate::values::json::{Node, Parsed, Path, Style, Type};
+use crate::values::json::{JsonNode, Parsed, Path, Style, Type};
 
 fn arrays<'u>(key: &'u [u8], path: &'u Path<'u>, event: &'static str) -> Update<'u> {
     Update { key, path, types: &[Type::Array], event, no_match: NO_ARRAY }
@@ -26,7 +26,7 @@ fn insert(
     reply: &mut ReplyWriter<'_>,
 ) -> Result<(), CommandError> {
     let values = texts.iter().copied().map(Parsed::new).collect::<Result<Vec<_>, _>>()?;
-    let nodes: Vec<Node<'_>> = values.iter().map(Parsed::node).collect();
+    let nodes: Vec<JsonNode<'_>> = values.iter().map(Parsed::node).collect();
     update.reply(txn, reply, |draft, array, depth| {
         values.iter().try_for_each(|value| check_nesting(value, depth + 1))?;
         let len = draft.document().length(array) as i64;
@@ -86,7 +86,7 @@ fn arrtrim(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
         let end = len.min(nearest(stop, len) + 1);
         let first = if start >= len as i64 { end } else { nearest(start, len).min(end) };
         let shortened = draft.splice(array, end..len, &[]);
-        let trimmed = draft.splice(Node::of(&shortened), 0..first, &[]);
+        let trimmed = draft.splice(JsonNode::of(&shortened), 0..first, &[]);
         with_length(draft, trimmed)
     })
 }

@@ -3,7 +3,7 @@
 use super::{OTHER_TYPE, check_nesting, edit, outermost, read};
 use crate::commands::{CommandError, Txn};
 use crate::keyspace::Kind;
-use crate::values::json::{Addition, Document, Draft, Location, Parsed, Path, Search, Step, Type};
+use crate::values::json::{Addition, Document, Draft, Location, Parsed, Path, PathStep, Search, Type};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
@@ -33,7 +33,8 @@ pub(super) enum Target {
 impl Target {
     /// About the memory that it takes.
     pub(super) fn bytes(&self) -> usize {
-        let of_step = |step: &Step| size_of::<Step>() + if let Step::Name(name) = step { name.len() } else { 0 };
+        let of_step =
+            |step: &PathStep| size_of::<PathStep>() + if let PathStep::Name(name) = step { name.len() } else { 0 };
         match self {
             Self::Matches(locations) => locations.iter().flatten().map(of_step).sum(),
             Self::NewMember(addition) => addition.object.iter().map(of_step).sum(),

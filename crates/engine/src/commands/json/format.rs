@@ -5,7 +5,7 @@ use keyval_messages::client::Reply;
 use super::scalars::number_reply;
 use crate::commands::CommandError;
 use crate::commands::reply_budget::ReplyBudget;
-use crate::values::json::{Document, Node, Style, Type, Writer};
+use crate::values::json::{Document, JsonNode, Style, Type, Writer};
 
 /// The deepest nesting in an expanded value, so that the reply fits the nesting limit of the peer
 /// protocol, in which a map takes three levels.
@@ -45,11 +45,11 @@ impl<'s> Expander<'s> {
         Self { format, style, budget: ReplyBudget::default() }
     }
 
-    pub(super) fn reply(&mut self, document: &Document<'_>, node: Node<'_>) -> Result<Reply, CommandError> {
+    pub(super) fn reply(&mut self, document: &Document<'_>, node: JsonNode<'_>) -> Result<Reply, CommandError> {
         self.expand(document, node, 0)
     }
 
-    fn expand(&mut self, document: &Document<'_>, node: Node<'_>, depth: usize) -> Result<Reply, CommandError> {
+    fn expand(&mut self, document: &Document<'_>, node: JsonNode<'_>, depth: usize) -> Result<Reply, CommandError> {
         self.budget.spend(size_of::<Reply>())?;
         match (self.format, node.kind()) {
             (Format::Text, _) | (Format::Scalars, Type::String | Type::Array | Type::Object) => {

@@ -19,7 +19,9 @@ use keyval_types::FeatureLevel;
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Handler, KeyPlaces, ReplyWriter, Txn};
 use crate::keyspace::Kind;
-use crate::values::json::{Document, Draft, Location, MAX_NESTING, Node, Parsed, Path, Search, Style, Type, Writer};
+use crate::values::json::{
+    Document, Draft, JsonNode, Location, MAX_NESTING, Parsed, Path, Search, Style, Type, Writer,
+};
 
 /// A longer reply shares its buffer instead of copying it.
 const MAX_COPIED_BYTES: usize = 4 << 10;
@@ -77,7 +79,7 @@ fn read<'t>(txn: &'t mut Txn<'_>, key: &[u8]) -> Result<Option<Document<'t>>, Co
     Ok(txn.read(key, Kind::Json).map_err(|_| CommandError::other(OTHER_TYPE))?.map(Document::new))
 }
 
-fn to_text(document: &Document<'_>, node: Node<'_>) -> Result<Vec<u8>, CommandError> {
+fn to_text(document: &Document<'_>, node: JsonNode<'_>) -> Result<Vec<u8>, CommandError> {
     let mut writer = Writer::new(Style::default());
     writer.node(document, node);
     writer.finish()
@@ -116,7 +118,7 @@ fn edit(
 fn outermost(
     document: &Document<'_>,
     path: &Path<'_>,
-    is_wanted: impl Fn(Node<'_>) -> bool,
+    is_wanted: impl Fn(JsonNode<'_>) -> bool,
 ) -> Result<Vec<Location>, CommandError> {
     let located = Search::new(document).locate(path, is_wanted)?;
     let mut locations: Vec<Location> = located.into_iter().flatten().collect();
@@ -144,7 +146,7 @@ impl Update<'_> {
     fn run<T>(
         &self,
         txn: &mut Txn<'_>,
-        mut change: impl FnMut(&mut Draft<'_>, Node<'_>, usize) -> Updated<T>,
+        mut change: impl FnMut(&mut Draft<'_>, JsonNode<'_>, usize) -> Updated<T>,
     ) -> Result<Vec<Option<T>>, CommandError> {
         let mut results: Vec<Option<T>> = Vec::new();
         let edited = edit(txn, self.key, self.event, |draft| {
@@ -174,7 +176,7 @@ impl Update<'_> {
         &self,
         txn: &mut Txn<'_>,
         reply: &mut ReplyWriter<'_>,
-        change: impl FnMut(&mut Draft<'_>, Node<'_>, usize) -> Updated<Reply>,
+        change: impl FnMut(&mut Draft<'_>, JsonNode<'_>, usize) -> Updated<Reply>,
     ) -> Result<(), CommandError> {
         let mut results = self.run(txn, change)?;
         if self.path.is_legacy {
@@ -194,6 +196,6 @@ impl Update<'_> {
 
 /// The result of an update that replies with the value's new length.
 fn with_length(draft: &Draft<'_>, node: Vec<u8>) -> Updated<Reply> {
-    let length = draft.document().length(Node::of(&node));
+    let length = draft.document().length(JsonNode::of(&node));
     Ok(Some((node, Reply::Integer(length as i64))))
 }

@@ -8,7 +8,7 @@ use super::format::{Expander, Format};
 use super::{NO_ARRAY, NO_KEY, NO_PATH, READ, integer_or, last_path, read, reply_text, work, wrong_type};
 use crate::commands::reply_budget::ReplyBudget;
 use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
-use crate::values::json::{Document, Node, Parsed, Path, Search, Style, Type, Writer};
+use crate::values::json::{Document, JsonNode, Parsed, Path, Search, Style, Type, Writer};
 
 const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 
@@ -116,7 +116,7 @@ impl<'a> GetOptions<'a> {
 fn write_matches(
     writer: &mut Writer<'_>,
     document: &Document<'_>,
-    matches: Vec<Node<'_>>,
+    matches: Vec<JsonNode<'_>>,
     is_legacy: bool,
 ) -> Result<(), CommandError> {
     match is_legacy {
@@ -190,14 +190,14 @@ impl Inspection {
         document: Option<Document<'_>>,
         path: &Path<'_>,
         reply: &mut ReplyWriter<'_>,
-        mut describe: impl FnMut(&Document<'_>, Node<'_>, &mut ReplyWriter<'_>) -> Result<(), CommandError>,
+        mut describe: impl FnMut(&Document<'_>, JsonNode<'_>, &mut ReplyWriter<'_>) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         let Some(document) = document else {
             return error_or_null(if path.is_legacy { self.legacy_no_key } else { self.no_key }, reply);
         };
         let mut search = Search::new(&document);
         let matches = search.find(path)?;
-        let expected = |node: Node<'_>| self.kind.filter(|kind| *kind != node.kind());
+        let expected = |node: JsonNode<'_>| self.kind.filter(|kind| *kind != node.kind());
         if path.is_legacy {
             let Some(&first) = matches.first() else { return error_or_null(self.legacy_no_match, reply) };
             return match expected(first) {
@@ -293,7 +293,7 @@ fn resp(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
 
 fn write_resp(
     document: &Document<'_>,
-    node: Node<'_>,
+    node: JsonNode<'_>,
     depth: usize,
     budget: &mut ReplyBudget,
     reply: &mut ReplyWriter<'_>,

@@ -4,7 +4,7 @@ use keyval_messages::client::Reply;
 
 use super::{CHANGE, GROW, Update, with_length, work, wrong_type};
 use crate::commands::{Args, CommandError, DataCommand, ReplyWriter, Txn};
-use crate::values::json::{Node, Number, Parsed, Path, Style, Type, Writer};
+use crate::values::json::{JsonNode, Number, Parsed, Path, Style, Type, Writer};
 
 /// An operation on two numbers. Its result is an integer if both are signed 64-bit integers.
 struct Arithmetic {
@@ -84,7 +84,7 @@ fn toggle(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     update.reply(txn, reply, |_, node, _| {
         let is_true = !node.is_true();
         let result = if path.is_legacy { Reply::text(is_true.to_string()) } else { Reply::Integer(is_true.into()) };
-        Ok(Some((Node::boolean(is_true).bytes.to_vec(), result)))
+        Ok(Some((JsonNode::boolean(is_true).bytes.to_vec(), result)))
     })
 }
 

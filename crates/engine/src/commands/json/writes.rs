@@ -7,7 +7,7 @@ use keyval_types::KeyspaceEvents;
 use super::assignment::{Assignment, Condition, Target};
 use super::{CHANGE, GROW, NO_KEY, edit, last_path, outermost, work};
 use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
-use crate::values::json::{FloatType, Node, Number, Parsed, Path, Step, Type};
+use crate::values::json::{FloatType, JsonNode, Number, Parsed, Path, PathStep, Type};
 
 /// The most memory for the targets that `JSON.MSET` finds before its first change.
 const MAX_TARGET_BYTES: usize = 64 << 20;
@@ -147,9 +147,9 @@ fn del(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result
 }
 
 /// Whether two locations are consecutive items of one array.
-fn is_next_item(item: &[Step], next: &[Step]) -> bool {
+fn is_next_item(item: &[PathStep], next: &[PathStep]) -> bool {
     match (item, next) {
-        ([array @ .., Step::Index(index)], [next_array @ .., Step::Index(next)]) => {
+        ([array @ .., PathStep::Index(index)], [next_array @ .., PathStep::Index(next)]) => {
             index + 1 == *next && array == next_array
         }
         _ => false,
@@ -168,9 +168,9 @@ fn clear(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
         for location in &locations {
             draft.update(location, |draft, old| {
                 let empty = match old.kind() {
-                    Type::Array => Node::EMPTY_ARRAY,
-                    Type::Object => Node::EMPTY_OBJECT,
-                    _ => Node::of(&zero),
+                    Type::Array => JsonNode::EMPTY_ARRAY,
+                    Type::Object => JsonNode::EMPTY_OBJECT,
+                    _ => JsonNode::of(&zero),
                 };
                 Ok(draft.replace(old, empty))
             })?;

@@ -1,4 +1,4 @@
-//! zstd with a compression dictionary. Frames have no magic number, length or dictionary id, because
+//! zstd with a codebook. Frames have no magic number, length or codebook id, because
 //! they never leave the process, and those would add a tenth to a small value.
 
 use std::cell::RefCell;
@@ -35,7 +35,7 @@ fn decompression_context() -> DCtx<'static> {
 }
 
 /// What decompresses the frames of one [`Encoder`]. It holds fragments of its database's values.
-pub struct CompressionDictionary {
+pub struct Codebook {
     tables: DDict<'static>,
     contents: Box<[u8]>,
     /// Built when a write first has to compress a leaf again.
@@ -44,63 +44,63 @@ pub struct CompressionDictionary {
     is_retired: AtomicBool,
 }
 
-impl CompressionDictionary {
-    /// Has every walk rewrite the values that use this dictionary, so that it is freed.
+impl Codebook {
+    /// Has every walk rewrite the values that use this codebook, so that it is freed.
     pub fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
     }
 
-    /// An encoder for this dictionary, whose own may be gone.
+    /// An encoder for this codebook, whose own may be gone.
     pub(in crate::keyspace) fn encoder(self: &Arc<Self>) -> Encoder {
         let tables = self.compression_tables.get_or_init(|| CDict::create(&self.contents, LEVEL));
-        Encoder { tables: tables.clone(), dictionary: self.clone() }
+        Encoder { tables: tables.clone(), codebook: self.clone() }
     }
 
     pub(in crate::keyspace) fn decompress(&self, frame: &[u8], length: usize) -> Vec<u8> {
         let mut plain = Vec::with_capacity(length);
         let written =
             DECOMPRESSION.with_borrow_mut(|context| context.decompress_using_ddict(&mut plain, frame, &self.tables));
-        assert_eq!(written, Ok(length), "a frame decompresses with the dictionary that compressed it");
+        assert_eq!(written, Ok(length), "a frame decompresses with the codebook that compressed it");
         plain
     }
 }
 
-impl fmt::Debug for CompressionDictionary {
+impl fmt::Debug for Codebook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CompressionDictionary").field("database", &self.database).finish_non_exhaustive()
+        f.debug_struct("Codebook").field("database", &self.database).finish_non_exhaustive()
     }
 }
 
-/// Compresses the values of one database. Its tables are several times as large as the dictionary,
+/// Compresses the values of one database. Its tables are several times as large as the codebook,
 /// so values keep only that alive. Clones share both.
 #[derive(Clone)]
 pub struct Encoder {
     tables: CDict<'static>,
-    dictionary: Arc<CompressionDictionary>,
+    codebook: Arc<Codebook>,
 }
 
 impl Encoder {
-    /// `contents` are a dictionary that zstd has trained, some typical text, or empty.
+    /// `contents` are a codebook that zstd has trained, some typical text, or empty.
     pub fn new(database: Database, contents: &[u8]) -> Self {
-        let dictionary = CompressionDictionary {
+        let codebook = Codebook {
             tables: DDict::create(contents),
             contents: contents.into(),
             compression_tables: OnceLock::new(),
             database,
             is_retired: false.into(),
         };
-        Self { tables: CDict::create(contents, LEVEL), dictionary: Arc::new(dictionary) }
+        Self { tables: CDict::create(contents, LEVEL), codebook: Arc::new(codebook) }
     }
 
     /// What decompresses this encoder's frames.
-    pub fn dictionary(&self) -> &Arc<CompressionDictionary> {
-        &self.dictionary
+    pub fn codebook(&self) -> &Arc<Codebook> {
+        &self.codebook
     }
 
-    /// Whether a value of this encoder's database may go on using a dictionary. A collection that was
+    /// Whether a value of this encoder's database may go on using a codebook. A collection that was
     /// copied from another database has that one's.
-    pub(in crate::keyspace) fn tolerates(&self, dictionary: &CompressionDictionary) -> bool {
-        dictionary.database == self.dictionary.database && !dictionary.is_retired.load(Ordering::Relaxed)
+    pub(in crate::keyspace) fn tolerates(&self, codebook: &Codebook) -> bool {
+        codebook.database == self.codebook.database && !codebook.is_retired.load(Ordering::Relaxed)
     }
 
     pub(super) fn compress(&self, plain: &[u8]) -> Vec<u8> {
@@ -114,6 +114,6 @@ impl Encoder {
 
 impl fmt::Debug for Encoder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.dictionary.fmt(f)
+        self.codebook.fmt(f)
     }
 }

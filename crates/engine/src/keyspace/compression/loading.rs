@@ -21,7 +21,7 @@ const MAX_ENCODERS: usize = 4;
 /// A range whose sample shrinks by this factor more or less than expected gets a training of its own.
 const UNEXPECTED_FACTOR: f64 = 1.2;
 
-/// Compresses one range after the other, with dictionaries of its own. Its calls may take long.
+/// Compresses one range after the other, with codebooks of its own. Its calls may take long.
 #[derive(Debug, Default)]
 pub struct Loader {
     databases: BTreeMap<Database, Encoders>,

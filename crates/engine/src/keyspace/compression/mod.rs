@@ -2,15 +2,15 @@
 //! digests, archives and peer frames stay plain.
 //!
 //! A string or a packed collection is compressed alone (`values`), and a large collection leaf by
-//! leaf (`collection::tree`). Both use a compression dictionary (`codec`), which is trained on a
-//! sample of the database (`training`).
+//! leaf (`collection::tree`). Both use a *codebook*, which zstd calls a dictionary (`codec`). It is
+//! trained on a sample of the database (`training`).
 //!
 //! - A [`Compressor`] compresses in bounded steps (`walk`). A write stores its value plain, and also its
 //!   leaf, as far as the budget for plain bytes allows (`copies`).
 //! - A read never changes the stored form. It borrows from a plain copy (`copies`), which stays until
 //!   the keyspace's owner calls [`release_copies`].
 //! - Every frame is decompressed and compared once, before its plain bytes are dropped.
-//! - A keyspace holds the dictionaries that it needs, so it can move to any thread.
+//! - A keyspace holds the codebooks that it needs, so it can move to any thread.
 
 mod codec;
 pub(crate) mod copies;
@@ -19,7 +19,7 @@ mod training;
 mod values;
 mod walk;
 
-pub use codec::{CompressionDictionary, Encoder};
+pub use codec::{Codebook, Encoder};
 pub use copies::{allow_expansion, copied_bytes, take_copied_bytes};
 pub use loading::Loader;
 pub use training::{MIN_TRAINED_BYTES, Trained, TrainingSample};
@@ -81,7 +81,7 @@ pub fn uncompressed_bytes(keyspace: &Keyspace) -> usize {
 }
 
 /// The memory that a keyspace has from a [`Loader`] in compressed form, until [`finish_retry`]. A loader
-/// knows few ranges, so a dictionary of the whole database may do much better.
+/// knows few ranges, so a codebook of the whole database may do much better.
 pub fn provisional_bytes(keyspace: &Keyspace) -> Option<usize> {
     keyspace.is_provisional.then(|| Sizes::of(keyspace).stored)
 }

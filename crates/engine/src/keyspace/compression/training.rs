@@ -1,4 +1,4 @@
-//! Draws a sample of a database's values, and trains a compression dictionary on it.
+//! Draws a sample of a database's values, and trains a codebook on it.
 //!
 //! A value is drawn in proportion to its size, so the sample also tells what compression would save.
 
@@ -25,10 +25,10 @@ const NEIGHBOURS: usize = 8;
 
 /// One excerpt in this many is left out of the training, to judge its result.
 const HELD_OUT: usize = 5;
-const MAX_DICTIONARY_BYTES: usize = 64 << 10;
-/// zstd needs a sample that is at least this many times as large as the dictionary.
+const MAX_CODEBOOK_BYTES: usize = 64 << 10;
+/// zstd needs a sample that is at least this many times as large as the codebook.
 const SAMPLE_FACTOR: usize = 10;
-/// A new dictionary replaces the current one if it leaves at most this part of the bytes.
+/// A new codebook replaces the current one if it leaves at most this part of the bytes.
 const MAX_RELATIVE_SIZE: f64 = 0.9;
 
 /// Excerpts of the values of one database.
@@ -96,7 +96,7 @@ impl TrainingSample {
         let (held_out, trained_on) = excerpts.split_at(excerpts.len().div_ceil(HELD_OUT));
         let bytes: usize = trained_on.iter().map(|excerpt| excerpt.len()).sum();
         // zstd refuses a sample that is too small. Each value is then compressed by itself.
-        let contents = zstd::dict::from_samples(trained_on, MAX_DICTIONARY_BYTES.min(bytes / SAMPLE_FACTOR));
+        let contents = zstd::dict::from_samples(trained_on, MAX_CODEBOOK_BYTES.min(bytes / SAMPLE_FACTOR));
         let encoder = Encoder::new(self.database, &contents.unwrap_or_default());
         let size = relative_size(&encoder, held_out);
         match current.map(|current| relative_size(current, held_out)) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use keyval_messages::chain::DataRef;
 
 use super::values::stored_form;
-use super::{CompressionDictionary, Encoder, MAX_VALUE_BYTES, MIN_VALUE_BYTES, Sizes, is_worthwhile};
+use super::{Codebook, Encoder, MAX_VALUE_BYTES, MIN_VALUE_BYTES, Sizes, is_worthwhile};
 use crate::keyspace::access::Access;
 use crate::keyspace::collection::{CollectionId, LeafCursor};
 use crate::keyspace::record::Form;
@@ -108,11 +108,11 @@ impl Compressor {
     pub fn step(&mut self, encoder: &Encoder, keyspace: &mut Keyspace, cursor: &mut Cursor) -> bool {
         super::release_copies(keyspace);
         if !cursor.are_keys_done {
-            let dictionary = keyspace.compressed.get_or_insert_default().index_of(encoder.dictionary());
+            let codebook = keyspace.compressed.get_or_insert_default().index_of(encoder.codebook());
             while self.spent < self.budget && !cursor.are_keys_done {
-                self.visit_page(encoder, dictionary, keyspace, cursor);
+                self.visit_page(encoder, codebook, keyspace, cursor);
             }
-            keyspace.compressed.iter_mut().for_each(|values| values.drop_unused_dictionaries());
+            keyspace.compressed.iter_mut().for_each(|values| values.drop_unused_codebooks());
             keyspace.compressed.take_if(|values| values.sizes() == Sizes::default());
         }
         while self.spent < self.budget {
@@ -126,7 +126,7 @@ impl Compressor {
         false
     }
 
-    fn visit_page(&mut self, encoder: &Encoder, dictionary: Option<u8>, keyspace: &mut Keyspace, cursor: &mut Cursor) {
+    fn visit_page(&mut self, encoder: &Encoder, codebook: Option<u8>, keyspace: &mut Keyspace, cursor: &mut Cursor) {
         let location = &mut cursor.location;
         self.spent += NODE_COST;
         let Some(branch) = keyspace.branches.get_mut(location.branch) else {
@@ -147,7 +147,7 @@ impl Compressor {
         while location.slot < keyspace.page(*location).count() {
             let visited = *location;
             location.slot += 1;
-            has_changed |= self.visit_key(encoder, dictionary, keyspace, visited);
+            has_changed |= self.visit_key(encoder, codebook, keyspace, visited);
             if keyspace.page(visited).is_overfull() {
                 return keyspace.rebalance(visited);
             }
@@ -161,7 +161,7 @@ impl Compressor {
     }
 
     /// Returns whether the value has another size now.
-    fn visit_key(&mut self, encoder: &Encoder, dictionary: Option<u8>, keyspace: &mut Keyspace, at: Location) -> bool {
+    fn visit_key(&mut self, encoder: &Encoder, codebook: Option<u8>, keyspace: &mut Keyspace, at: Location) -> bool {
         self.spent += KEY_COST;
         let (form, access) = keyspace.page(at).form_and_access(at.slot);
         let is_done = match form {
@@ -189,7 +189,7 @@ impl Compressor {
             if !self.tries_next() {
                 return false;
             }
-            let Some(stored) = self.compress_entry(encoder, dictionary, entry) else {
+            let Some(stored) = self.compress_entry(encoder, codebook, entry) else {
                 keyspace.branches[at.branch].pages[at.page].mark_incompressible(at.slot);
                 return false;
             };
@@ -199,15 +199,15 @@ impl Compressor {
         let old = entry.raw_value.slice();
         let growth = length.saturating_sub(old.len());
         let expands = self.treatment(access, length, growth) == Treatment::Expand && self.take_room(growth);
-        let old_dictionary = values.dictionary_of(old);
-        if !expands && !self.recompresses(encoder, old_dictionary) {
+        let old_codebook = values.codebook_of(old);
+        if !expands && !self.recompresses(encoder, old_codebook) {
             return false;
         }
         self.spent += length;
         let data = values.decompress(old);
         let plain = Entry { raw_value: DataRef::Among(&data), compressed: None, ..entry };
-        let may_stay = !expands && encoder.tolerates(old_dictionary);
-        let stored = if expands { None } else { self.compress_entry(encoder, dictionary, plain) };
+        let may_stay = !expands && encoder.tolerates(old_codebook);
+        let stored = if expands { None } else { self.compress_entry(encoder, codebook, plain) };
         match stored {
             Some(stored) if stored.len() < old.len() || !may_stay => {
                 keyspace.change_form(at, &stored, Form::Compressed);
@@ -218,8 +218,8 @@ impl Compressor {
         true
     }
 
-    fn compress_entry(&mut self, encoder: &Encoder, dictionary: Option<u8>, plain: Entry<'_>) -> Option<Vec<u8>> {
-        Some(stored_form(plain, dictionary?, &self.compress(encoder, plain.data())?))
+    fn compress_entry(&mut self, encoder: &Encoder, codebook: Option<u8>, plain: Entry<'_>) -> Option<Vec<u8>> {
+        Some(stored_form(plain, codebook?, &self.compress(encoder, plain.data())?))
     }
 
     /// Moves the cursor to the next large collection. Returns false if there is none.
@@ -267,9 +267,9 @@ impl Compressor {
         true
     }
 
-    /// Whether a value that has this dictionary is to be compressed again.
-    pub(in crate::keyspace) fn recompresses(&self, encoder: &Encoder, dictionary: &Arc<CompressionDictionary>) -> bool {
-        !Arc::ptr_eq(dictionary, encoder.dictionary()) && (self.retries || !encoder.tolerates(dictionary))
+    /// Whether a value that has this codebook is to be compressed again.
+    pub(in crate::keyspace) fn recompresses(&self, encoder: &Encoder, codebook: &Arc<Codebook>) -> bool {
+        !Arc::ptr_eq(codebook, encoder.codebook()) && (self.retries || !encoder.tolerates(codebook))
     }
 
     /// Whether to try the next plain value. Among values that do not compress, only a sample is tried.
@@ -290,7 +290,7 @@ impl Compressor {
         }
         self.failures = 0;
         // A wrong frame would reach the other replicas with the next full copy.
-        assert!(encoder.dictionary().decompress(&frame, plain.len()) == plain, "a frame restores its value");
+        assert!(encoder.codebook().decompress(&frame, plain.len()) == plain, "a frame restores its value");
         Some(frame)
     }
 }
@@ -300,7 +300,7 @@ impl Keyspace {
     fn change_form(&mut self, location: Location, value: &[u8], form: Form) {
         self.forget_compressed(location);
         if form == Form::Compressed {
-            self.compressed.as_mut().expect("the dictionary is listed").add(value);
+            self.compressed.as_mut().expect("the codebook is listed").add(value);
         }
         let page = &mut self.branches[location.branch].pages[location.page];
         let before = page.memory();

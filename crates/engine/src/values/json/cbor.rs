@@ -1,7 +1,7 @@
 //! Reads a document from CBOR (RFC 8949) with little-endian typed arrays (RFC 8746), the binary form in Redis's dumps.
 
 use super::draft::MAX_DOCUMENT_BYTES;
-use super::node::{self, Node, Number, tag};
+use super::node::{self, JsonNode, Number, tag};
 use super::parse::{MAX_NESTING, NOT_UTF8, TOO_DEEP, close_object};
 use super::{FloatType, Parsed};
 use crate::rdb::DecodeError;
@@ -57,8 +57,8 @@ impl<'i> Reader<'i> {
             (4, _, len) => return self.container(tag::ARRAY, len, room - 1),
             (5, _, len) => return self.container(tag::OBJECT, len, room - 1),
             (6, _, array_tag) => return self.typed_array(array_tag).map(|()| 1),
-            (7, info @ (20 | 21), _) => self.output.extend_from_slice(Node::boolean(info == 21).bytes),
-            (7, 22, _) => self.output.extend_from_slice(Node::NULL.bytes),
+            (7, info @ (20 | 21), _) => self.output.extend_from_slice(JsonNode::boolean(info == 21).bytes),
+            (7, 22, _) => self.output.extend_from_slice(JsonNode::NULL.bytes),
             (7, info @ 25..=27, bits) => {
                 let float =
                     [FloatType::Half, FloatType::Single, FloatType::Double][usize::from(info - 25)].decode(bits);
@@ -78,7 +78,7 @@ impl<'i> Reader<'i> {
     fn float(&mut self, floats: FloatType, value: f64) {
         match value.is_finite() {
             true => Number::Float(floats.replied(value)).push_to(&mut self.output),
-            false => self.output.extend_from_slice(Node::NULL.bytes),
+            false => self.output.extend_from_slice(JsonNode::NULL.bytes),
         }
     }
 

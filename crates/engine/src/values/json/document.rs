@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::node::{Node, Nodes, Number, Type, tag};
+use super::node::{JsonNode, Nodes, Number, Type, tag};
 use crate::keyspace::Collection;
 
 /// The length of an id in a subkey, and of the number that orders the members of a large object.
@@ -17,7 +17,7 @@ pub(super) type Records = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// The way from an array or object to one of its values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Step {
+pub enum PathStep {
     Name(Vec<u8>),
     Index(usize),
 }
@@ -37,18 +37,18 @@ pub(super) fn subkey(id: u64, suffix: &[u8]) -> Vec<u8> {
 impl<'a> Document<'a> {
     #[inline]
     pub fn new(stored: Collection<'a>) -> Self {
-        Self { stored: Some(stored), ..Self::inline(Node::of(stored.meta())) }
+        Self { stored: Some(stored), ..Self::inline(JsonNode::of(stored.meta())) }
     }
 
     /// The document of a value without links.
     #[inline]
-    pub(super) fn inline(root: Node<'a>) -> Self {
+    pub(super) fn inline(root: JsonNode<'a>) -> Self {
         Self { root: Cow::Borrowed(root.bytes), stored: None, changes: Records::new() }
     }
 
     #[inline]
-    pub fn root(&self) -> Node<'_> {
-        Node::of(&self.root)
+    pub fn root(&self) -> JsonNode<'_> {
+        JsonNode::of(&self.root)
     }
 
     /// The size of the root and of the stored records.
@@ -57,14 +57,14 @@ impl<'a> Document<'a> {
     }
 
     /// The size of a value and of the records behind its links.
-    pub fn bytes_of(&self, node: Node<'_>) -> usize {
+    pub fn bytes_of(&self, node: JsonNode<'_>) -> usize {
         let mut bytes = node.bytes.len();
         self.visit_records(node, &mut |subkey, value| bytes += subkey.len() + value.len());
         bytes
     }
 
     /// The number of bytes in a string, items in an array or members in an object. Zero for another value.
-    pub fn length(&self, node: Node<'_>) -> usize {
+    pub fn length(&self, node: JsonNode<'_>) -> usize {
         match node.tag {
             tag::STRING => node.body.len(),
             tag::ARRAY => node.children().count(),
@@ -75,7 +75,7 @@ impl<'a> Document<'a> {
 
     /// The bytes of a string.
     #[inline]
-    pub fn text<'d>(&'d self, string: Node<'d>) -> Cow<'d, [u8]> {
+    pub fn text<'d>(&'d self, string: JsonNode<'d>) -> Cow<'d, [u8]> {
         match string.link() {
             None => Cow::Borrowed(string.body),
             Some(link) => {
@@ -87,16 +87,16 @@ impl<'a> Document<'a> {
 
     /// None if the value is not an object, or lacks the member.
     #[inline]
-    pub fn member<'d>(&'d self, object: Node<'d>, name: &[u8]) -> Option<Node<'d>> {
+    pub fn member<'d>(&'d self, object: JsonNode<'d>, name: &[u8]) -> Option<JsonNode<'d>> {
         match object.tag {
             tag::OBJECT => object.children().find_member(name).map(|(_, value)| value),
-            tag::LARGE_OBJECT => self.record(&subkey(object.link()?.id, name))?.get(ID_BYTES..).map(Node::of),
+            tag::LARGE_OBJECT => self.record(&subkey(object.link()?.id, name))?.get(ID_BYTES..).map(JsonNode::of),
             _ => None,
         }
     }
 
     /// The members in the order of their insertion. Another value than an object has none.
-    pub fn members<'d>(&'d self, object: Node<'d>) -> Members<'d> {
+    pub fn members<'d>(&'d self, object: JsonNode<'d>) -> Members<'d> {
         let mut large = Vec::new();
         if let Some(link) = object.link().filter(|_| object.tag == tag::LARGE_OBJECT) {
             large = self.records_of(link.id);
@@ -107,22 +107,22 @@ impl<'a> Document<'a> {
     }
 
     /// The items from the index `from` on. Another value than an array has none.
-    pub fn items<'d>(&'d self, array: Node<'d>, from: usize) -> Items<'d> {
+    pub fn items<'d>(&'d self, array: JsonNode<'d>, from: usize) -> Items<'d> {
         let mut items = Items { document: self, leaf: Nodes::default(), branches: Vec::new() };
         items.descend(array, from);
         items
     }
 
-    pub(super) fn child<'d>(&'d self, parent: Node<'d>, step: &Step) -> Option<Node<'d>> {
+    pub(super) fn child<'d>(&'d self, parent: JsonNode<'d>, step: &PathStep) -> Option<JsonNode<'d>> {
         match step {
-            Step::Name(name) => self.member(parent, name),
-            Step::Index(index) => self.items(parent, *index).next(),
+            PathStep::Name(name) => self.member(parent, name),
+            PathStep::Index(index) => self.items(parent, *index).next(),
         }
     }
 
     /// Whether two values have the same content. The order of members does not count, and the caller
     /// decides whether 1 is the same as 1.0. The cost is in the size of `other`.
-    pub fn equal(&self, one: Node<'_>, other: Node<'_>, same: fn(Number, Number) -> bool) -> bool {
+    pub fn equal(&self, one: JsonNode<'_>, other: JsonNode<'_>, same: fn(Number, Number) -> bool) -> bool {
         if let Some((one, other)) = one.number().zip(other.number()) {
             return same(one, other);
         }
@@ -142,7 +142,7 @@ impl<'a> Document<'a> {
     }
 
     /// Like a comparison with [`Document::length`], without counting much further than `len`.
-    fn has_length(&self, node: Node<'_>, len: usize) -> bool {
+    fn has_length(&self, node: JsonNode<'_>, len: usize) -> bool {
         match node.tag {
             tag::ARRAY => node.children().take(len + 1).count() == len,
             tag::OBJECT => node.children().pairs().take(len + 1).count() == len,
@@ -158,9 +158,9 @@ impl<'a> Document<'a> {
     }
 
     /// An array node or a branch.
-    pub(super) fn page(&self, id: u64) -> Node<'_> {
-        let page = self.record(&id.to_be_bytes()).map(Node::of);
-        page.filter(|page| matches!(page.tag, tag::ARRAY | tag::BRANCH)).unwrap_or(Node::EMPTY_ARRAY)
+    pub(super) fn page(&self, id: u64) -> JsonNode<'_> {
+        let page = self.record(&id.to_be_bytes()).map(JsonNode::of);
+        page.filter(|page| matches!(page.tag, tag::ARRAY | tag::BRANCH)).unwrap_or(JsonNode::EMPTY_ARRAY)
     }
 
     /// The subkey and value of each record with this id, in the order of the subkeys.
@@ -185,7 +185,7 @@ impl<'a> Document<'a> {
     }
 
     /// Shows the subkey and value of every record behind the links in a value.
-    pub(super) fn visit_records(&self, node: Node<'_>, visit: &mut dyn FnMut(&[u8], &[u8])) {
+    pub(super) fn visit_records(&self, node: JsonNode<'_>, visit: &mut dyn FnMut(&[u8], &[u8])) {
         for child in node.children() {
             self.visit_records(child, visit);
         }
@@ -193,8 +193,8 @@ impl<'a> Document<'a> {
         for (subkey, value) in self.records_of(link.id) {
             visit(subkey, value);
             match node.tag {
-                tag::PAGE => self.visit_records(Node::of(value), visit),
-                tag::LARGE_OBJECT => self.visit_records(Node::of(value.get(ID_BYTES..).unwrap_or_default()), visit),
+                tag::PAGE => self.visit_records(JsonNode::of(value), visit),
+                tag::LARGE_OBJECT => self.visit_records(JsonNode::of(value.get(ID_BYTES..).unwrap_or_default()), visit),
                 _ => {}
             }
         }
@@ -209,7 +209,7 @@ pub struct Members<'d> {
 }
 
 impl<'d> Iterator for Members<'d> {
-    type Item = (&'d [u8], Node<'d>);
+    type Item = (&'d [u8], JsonNode<'d>);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -217,7 +217,7 @@ impl<'d> Iterator for Members<'d> {
             return Some((name.body, value));
         }
         let (subkey, record) = self.large.next()?;
-        Some((subkey.get(ID_BYTES..)?, Node::of(record.get(ID_BYTES..)?)))
+        Some((subkey.get(ID_BYTES..)?, JsonNode::of(record.get(ID_BYTES..)?)))
     }
 }
 
@@ -232,7 +232,7 @@ pub struct Items<'d> {
 
 impl<'d> Items<'d> {
     /// Moves to the item with the index `skipped` below `node`.
-    fn descend(&mut self, mut node: Node<'d>, mut skipped: usize) {
+    fn descend(&mut self, mut node: JsonNode<'d>, mut skipped: usize) {
         let document = self.document;
         while let Some(link) = node.link().filter(|_| node.tag == tag::PAGE && self.branches.len() < MAX_HEIGHT) {
             node = document.page(link.id);
@@ -244,7 +244,7 @@ impl<'d> Items<'d> {
                     rest.is_none()
                 });
                 self.branches.push(links);
-                node = below.unwrap_or(Node::NULL);
+                node = below.unwrap_or(JsonNode::NULL);
             }
         }
         if node.tag == tag::ARRAY {
@@ -255,10 +255,10 @@ impl<'d> Items<'d> {
 }
 
 impl<'d> Iterator for Items<'d> {
-    type Item = Node<'d>;
+    type Item = JsonNode<'d>;
 
     #[inline]
-    fn next(&mut self) -> Option<Node<'d>> {
+    fn next(&mut self) -> Option<JsonNode<'d>> {
         loop {
             if let Some(item) = self.leaf.next() {
                 return Some(item);

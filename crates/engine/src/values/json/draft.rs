@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::document::{Document, ID_BYTES, Records, Step, subkey};
-use super::node::{Link, Node, Nodes, Type, encode, tag};
+use super::document::{Document, ID_BYTES, PathStep, Records, subkey};
+use super::node::{JsonNode, Link, Nodes, Type, encode, tag};
 use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::{Kind, RankRuns};
 
@@ -78,7 +78,7 @@ impl<'a> Draft<'a> {
     }
 
     /// A new document, from a value that has no links.
-    pub fn of(root: Node<'a>, packed_bytes: usize) -> Self {
+    pub fn of(root: JsonNode<'a>, packed_bytes: usize) -> Self {
         let mut draft = Self::new(Document::inline(root), packed_bytes);
         draft.document.root = draft.place(root);
         draft
@@ -107,11 +107,11 @@ impl<'a> Draft<'a> {
     /// Replaces the value at a location with what `edit` returns for it.
     pub fn update(
         &mut self,
-        location: &[Step],
-        edit: impl FnOnce(&mut Self, Node<'_>) -> Result<Vec<u8>, CommandError>,
+        location: &[PathStep],
+        edit: impl FnOnce(&mut Self, JsonNode<'_>) -> Result<Vec<u8>, CommandError>,
     ) -> Result<(), CommandError> {
         let root = self.document.root.clone();
-        self.document.root = Cow::Owned(self.update_below(Node::of(&root), location, edit)?);
+        self.document.root = Cow::Owned(self.update_below(JsonNode::of(&root), location, edit)?);
         self.check_size()
     }
 
@@ -124,58 +124,58 @@ impl<'a> Draft<'a> {
 
     fn update_below(
         &mut self,
-        node: Node<'_>,
-        location: &[Step],
-        edit: impl FnOnce(&mut Self, Node<'_>) -> Result<Vec<u8>, CommandError>,
+        node: JsonNode<'_>,
+        location: &[PathStep],
+        edit: impl FnOnce(&mut Self, JsonNode<'_>) -> Result<Vec<u8>, CommandError>,
     ) -> Result<Vec<u8>, CommandError> {
         let Some((step, rest)) = location.split_first() else { return edit(self, node) };
         let Some(old) = self.document.child(node, step).map(|child| child.bytes.to_vec()) else {
             return Ok(node.bytes.to_vec());
         };
-        let new = self.update_below(Node::of(&old), rest, edit)?;
+        let new = self.update_below(JsonNode::of(&old), rest, edit)?;
         Ok(match step {
             _ if new == old => node.bytes.to_vec(),
-            Step::Name(name) => self.set_member(node, name, &new),
-            Step::Index(index) => self.set_item(node, *index, &new),
+            PathStep::Name(name) => self.set_member(node, name, &new),
+            PathStep::Index(index) => self.set_item(node, *index, &new),
         })
     }
 
     /// Replaces `old` with a value that has no links.
-    pub fn replace(&mut self, old: Node<'_>, new: Node<'_>) -> Vec<u8> {
+    pub fn replace(&mut self, old: JsonNode<'_>, new: JsonNode<'_>) -> Vec<u8> {
         self.release(old);
         self.place(new).into_owned()
     }
 
     /// Adds a member that the object lacks. The value has no links.
-    pub fn add_member(&mut self, object: Node<'_>, name: &[u8], value: Node<'_>) -> Vec<u8> {
+    pub fn add_member(&mut self, object: JsonNode<'_>, name: &[u8], value: JsonNode<'_>) -> Vec<u8> {
         let value = self.place(value);
         self.set_member(object, name, &value)
     }
 
     /// Removes a member, or `count` items from an index on.
-    pub fn remove(&mut self, parent: Node<'_>, step: &Step, count: usize) -> Vec<u8> {
+    pub fn remove(&mut self, parent: JsonNode<'_>, step: &PathStep, count: usize) -> Vec<u8> {
         match step {
-            Step::Name(name) => self.remove_member(parent, name),
-            Step::Index(index) => self.splice(parent, *index..*index + count, &[]),
+            PathStep::Name(name) => self.remove_member(parent, name),
+            PathStep::Index(index) => self.splice(parent, *index..*index + count, &[]),
         }
     }
 
     /// Applies a merge patch (RFC 7396) that has no links.
-    pub fn merge(&mut self, target: Node<'_>, patch: Node<'_>) -> Vec<u8> {
+    pub fn merge(&mut self, target: JsonNode<'_>, patch: JsonNode<'_>) -> Vec<u8> {
         if patch.kind() != Type::Object {
             return self.replace(target, patch);
         }
         let mut object = match target.kind() {
             Type::Object => target.bytes.to_vec(),
-            _ => self.replace(target, Node::EMPTY_OBJECT),
+            _ => self.replace(target, JsonNode::EMPTY_OBJECT),
         };
         for (name, value) in patch.children().pairs() {
-            let (current, name) = (Node::of(&object), name.body);
+            let (current, name) = (JsonNode::of(&object), name.body);
             object = if value.kind() == Type::Null {
                 self.remove_member(current, name)
             } else {
-                let old = self.document.member(current, name).unwrap_or(Node::NULL).bytes.to_vec();
-                let new = self.merge(Node::of(&old), value);
+                let old = self.document.member(current, name).unwrap_or(JsonNode::NULL).bytes.to_vec();
+                let new = self.merge(JsonNode::of(&old), value);
                 self.set_member(current, name, &new)
             };
         }
@@ -183,7 +183,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Appends a string that has no link.
-    pub fn append(&mut self, string: Node<'_>, suffix: Node<'_>) -> Vec<u8> {
+    pub fn append(&mut self, string: JsonNode<'_>, suffix: JsonNode<'_>) -> Vec<u8> {
         match string.link() {
             Some(link) => self.append_blocks(link, suffix.body),
             None => self.fit(encode(tag::STRING, &[string.body, suffix.body])),
@@ -210,7 +210,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Keeps the records behind the member's former value, which the new one may link to.
-    fn set_member(&mut self, object: Node<'_>, name: &[u8], value: &[u8]) -> Vec<u8> {
+    fn set_member(&mut self, object: JsonNode<'_>, name: &[u8], value: &[u8]) -> Vec<u8> {
         if let Some(link) = object.link() {
             return self.set_large_member(link, name, value).to_node(tag::LARGE_OBJECT);
         }
@@ -232,12 +232,12 @@ impl<'a> Draft<'a> {
         Link { len: link.len + usize::from(old_order.is_none()), ..link }
     }
 
-    fn remove_member(&mut self, object: Node<'_>, name: &[u8]) -> Vec<u8> {
+    fn remove_member(&mut self, object: JsonNode<'_>, name: &[u8]) -> Vec<u8> {
         if let Some(link) = object.link() {
             let Some(old) = self.document.member(object, name).map(|old| old.bytes.to_vec()) else {
                 return object.bytes.to_vec();
             };
-            self.release(Node::of(&old));
+            self.release(JsonNode::of(&old));
             self.write(subkey(link.id, name), None);
             return Link { len: link.len.saturating_sub(1), ..link }.to_node(tag::LARGE_OBJECT);
         }
@@ -249,7 +249,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Moves the parts of a value that are too large into records, from the inside out.
-    pub(super) fn place<'n>(&mut self, node: Node<'n>) -> Cow<'n, [u8]> {
+    pub(super) fn place<'n>(&mut self, node: JsonNode<'n>) -> Cow<'n, [u8]> {
         if node.body.len() <= self.inline_bytes {
             return Cow::Borrowed(node.bytes);
         }
@@ -272,7 +272,11 @@ impl<'a> Draft<'a> {
 
     /// Like [`Draft::place`], without a copy of a small value.
     pub(super) fn fit(&mut self, node: Vec<u8>) -> Vec<u8> {
-        if Node::of(&node).body.len() <= self.inline_bytes { node } else { self.place(Node::of(&node)).into_owned() }
+        if JsonNode::of(&node).body.len() <= self.inline_bytes {
+            node
+        } else {
+            self.place(JsonNode::of(&node)).into_owned()
+        }
     }
 
     fn large_object(&mut self, members: &[u8]) -> Vec<u8> {
@@ -284,7 +288,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Removes the records behind the links in a value. It reads them, to find further links.
-    pub(super) fn release(&mut self, node: Node<'_>) {
+    pub(super) fn release(&mut self, node: JsonNode<'_>) {
         let mut last_id = None;
         self.document.visit_records(node, &mut |subkey, value| {
             self.growth -= (subkey.len() + value.len()) as isize;

@@ -39,10 +39,10 @@ mod text;
 use bytes::Bytes;
 use keyval_types::{FeatureLevel, KeyspaceEvents};
 
-pub(crate) use self::document::{Document, Step};
+pub(crate) use self::document::{Document, PathStep};
 pub(crate) use self::draft::Draft;
 pub(crate) use self::floats::FloatType;
-pub(crate) use self::node::{Node, Number, Type};
+pub(crate) use self::node::{JsonNode, Number, Type};
 pub use self::parse::why_unsupported;
 pub(crate) use self::parse::{MAX_NESTING, Parsed};
 pub(crate) use self::path::{Addition, Location, Path, Search};

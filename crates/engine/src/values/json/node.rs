@@ -112,14 +112,14 @@ impl Link {
 
 /// An encoded value. What is behind a link is read through its [`Document`](super::Document).
 #[derive(Clone, Copy, Debug)]
-pub struct Node<'a> {
+pub struct JsonNode<'a> {
     pub(super) tag: u8,
     pub(super) body: &'a [u8],
     /// The whole encoding.
     pub bytes: &'a [u8],
 }
 
-impl<'a> Node<'a> {
+impl<'a> JsonNode<'a> {
     pub const NULL: Self = Self { tag: tag::NULL, body: &[], bytes: &[tag::NULL, 0] };
     pub const EMPTY_ARRAY: Self = Self { tag: tag::ARRAY, body: &[], bytes: &[tag::ARRAY, 0] };
     pub const EMPTY_OBJECT: Self = Self { tag: tag::OBJECT, body: &[], bytes: &[tag::OBJECT, 0] };
@@ -198,17 +198,17 @@ pub struct Nodes<'a>(pub &'a [u8]);
 impl<'a> Nodes<'a> {
     /// The name and the value of the next member.
     #[inline(always)]
-    pub fn next_pair(&mut self) -> Option<(Node<'a>, Node<'a>)> {
+    pub fn next_pair(&mut self) -> Option<(JsonNode<'a>, JsonNode<'a>)> {
         Some((self.next()?, self.next()?))
     }
 
-    pub fn pairs(mut self) -> impl Iterator<Item = (Node<'a>, Node<'a>)> {
+    pub fn pairs(mut self) -> impl Iterator<Item = (JsonNode<'a>, JsonNode<'a>)> {
         std::iter::from_fn(move || self.next_pair())
     }
 
     /// Advances past the member with this name, and returns its name and value.
     #[inline]
-    pub fn find_member(&mut self, wanted: &[u8]) -> Option<(Node<'a>, Node<'a>)> {
+    pub fn find_member(&mut self, wanted: &[u8]) -> Option<(JsonNode<'a>, JsonNode<'a>)> {
         loop {
             let (name, value) = self.next_pair()?;
             // Names often share a prefix, so the last byte rejects most of them cheaply.
@@ -220,11 +220,11 @@ impl<'a> Nodes<'a> {
 }
 
 impl<'a> Iterator for Nodes<'a> {
-    type Item = Node<'a>;
+    type Item = JsonNode<'a>;
 
     #[inline(always)]
-    fn next(&mut self) -> Option<Node<'a>> {
-        let (node, rest) = Node::split(self.0)?;
+    fn next(&mut self) -> Option<JsonNode<'a>> {
+        let (node, rest) = JsonNode::split(self.0)?;
         self.0 = rest;
         Some(node)
     }

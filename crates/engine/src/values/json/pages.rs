@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::Draft;
 use super::document::subkey;
-use super::node::{Link, Node, Nodes, encode, tag};
+use super::node::{JsonNode, Link, Nodes, encode, tag};
 
 /// The replacement of some items by others.
 struct Splice<'s> {
@@ -21,7 +21,7 @@ struct Splice<'s> {
 
 impl Draft<'_> {
     /// Replaces the items with the indexes `removed`, which must exist, by values that have no links.
-    pub fn splice(&mut self, array: Node<'_>, removed: Range<usize>, values: &[Node<'_>]) -> Vec<u8> {
+    pub fn splice(&mut self, array: JsonNode<'_>, removed: Range<usize>, values: &[JsonNode<'_>]) -> Vec<u8> {
         let mut inserted = Vec::new();
         for value in values {
             inserted.extend_from_slice(&self.place(*value));
@@ -31,7 +31,7 @@ impl Draft<'_> {
     }
 
     /// Keeps the records behind the former item, which the new one may link to.
-    pub(super) fn set_item(&mut self, array: Node<'_>, index: usize, item: &[u8]) -> Vec<u8> {
+    pub(super) fn set_item(&mut self, array: JsonNode<'_>, index: usize, item: &[u8]) -> Vec<u8> {
         self.splice_array(array, &Splice { removed: index..index + 1, inserted: item, releases: false, appends: false })
     }
 
@@ -41,7 +41,7 @@ impl Draft<'_> {
         self.root_of(links)
     }
 
-    fn splice_array(&mut self, array: Node<'_>, splice: &Splice<'_>) -> Vec<u8> {
+    fn splice_array(&mut self, array: JsonNode<'_>, splice: &Splice<'_>) -> Vec<u8> {
         match array.link() {
             Some(link) => {
                 let links = self.splice_page(link, splice);
@@ -57,7 +57,7 @@ impl Draft<'_> {
     /// Returns the links to the pages that take this one's place.
     fn splice_page(&mut self, link: Link, splice: &Splice<'_>) -> Vec<u8> {
         let copy = self.document.page(link.id).bytes.to_vec();
-        let page = Node::of(&copy);
+        let page = JsonNode::of(&copy);
         let body = match page.tag {
             tag::BRANCH => self.splice_branch(page, link.len, splice),
             _ => self.splice_leaf(page, splice),
@@ -68,7 +68,7 @@ impl Draft<'_> {
         }
     }
 
-    fn splice_leaf(&mut self, leaf: Node<'_>, splice: &Splice<'_>) -> Vec<u8> {
+    fn splice_leaf(&mut self, leaf: JsonNode<'_>, splice: &Splice<'_>) -> Vec<u8> {
         let mut rest = leaf.children();
         rest.by_ref().take(splice.removed.start).for_each(drop);
         let before = &leaf.body[..leaf.body.len() - rest.0.len()];
@@ -81,7 +81,7 @@ impl Draft<'_> {
     }
 
     /// `len` is the number of items below the branch.
-    fn splice_branch(&mut self, branch: Node<'_>, len: usize, splice: &Splice<'_>) -> Vec<u8> {
+    fn splice_branch(&mut self, branch: JsonNode<'_>, len: usize, splice: &Splice<'_>) -> Vec<u8> {
         let (mut links, mut start, mut pending) = (Vec::with_capacity(branch.body.len()), 0_usize, splice.inserted);
         for entry in branch.children() {
             let link = entry.link().unwrap_or_default();
@@ -133,7 +133,7 @@ impl Draft<'_> {
         while Nodes(&links).nth(1).is_some() {
             links = self.write_pages(tag::BRANCH, &links, None, true);
         }
-        while let Some(link) = Node::of(&links).link() {
+        while let Some(link) = JsonNode::of(&links).link() {
             let page = self.document.page(link.id);
             if page.tag != tag::BRANCH || page.children().nth(1).is_some() {
                 return links;
@@ -141,6 +141,6 @@ impl Draft<'_> {
             links = page.body.to_vec();
             self.write(subkey(link.id, &[]), None);
         }
-        Node::EMPTY_ARRAY.bytes.to_vec()
+        JsonNode::EMPTY_ARRAY.bytes.to_vec()
     }
 }

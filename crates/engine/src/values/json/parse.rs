@@ -8,7 +8,7 @@ use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visito
 
 use super::FloatType;
 use super::draft::MAX_DOCUMENT_BYTES;
-use super::node::{self, Node, Nodes, Number, tag};
+use super::node::{self, JsonNode, Nodes, Number, tag};
 use crate::commands::CommandError;
 
 /// The most arrays and objects around a value. serde_json has the same limit, so the text of every document can be parsed again.
@@ -43,8 +43,8 @@ impl Parsed {
         }
     }
 
-    pub fn node(&self) -> Node<'_> {
-        Node::of(&self.bytes)
+    pub fn node(&self) -> JsonNode<'_> {
+        JsonNode::of(&self.bytes)
     }
 }
 
@@ -112,7 +112,7 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_bool<E: Error>(self, is_true: bool) -> Result<usize, E> {
-        self.scalar(Node::boolean(is_true).tag, &[])
+        self.scalar(JsonNode::boolean(is_true).tag, &[])
     }
 
     fn visit_i64<E: Error>(self, integer: i64) -> Result<usize, E> {
@@ -164,7 +164,7 @@ fn narrow(output: &mut Vec<u8>, body: usize, floats: FloatType) -> Option<()> {
     let items = output.split_off(body);
     let is_packed = Nodes(&items).all(|item| item.number().is_some());
     let mut rest = &items[..];
-    while let Some((item, others)) = Node::split(rest)
+    while let Some((item, others)) = JsonNode::split(rest)
         && let Some(number) = item.number()
     {
         let rounded = floats.round(number.to_f64())?;

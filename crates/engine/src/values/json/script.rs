@@ -11,7 +11,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::node::{Node, Type, encode, tag};
+use super::node::{JsonNode, Type, encode, tag};
 use super::{Document, Parsed, Writer};
 use crate::values::content::MAX_BATCH_ITEMS;
 use crate::values::rebuild::{Command, command};
@@ -67,9 +67,9 @@ struct Script<'k> {
 struct MemberChange<'n> {
     name: &'n [u8],
     /// None if the member is added.
-    old: Option<Node<'n>>,
+    old: Option<JsonNode<'n>>,
     /// None if the member is deleted.
-    new: Option<Node<'n>>,
+    new: Option<JsonNode<'n>>,
 }
 
 impl Script<'_> {
@@ -94,26 +94,26 @@ impl Script<'_> {
         self.path.len() + 2 * name.len() <= MAX_NAMED_PATH_BYTES && (self.is_understood)(name)
     }
 
-    fn set(&mut self, value: Node<'_>) {
+    fn set(&mut self, value: JsonNode<'_>) {
         let first = match value.kind() {
             _ if value.bytes.len() <= MAX_PIECE_BYTES => Cow::Borrowed(value.bytes),
             Type::Object => Cow::Owned(self.start_of_object(value)),
-            Type::Array => Cow::Borrowed(Node::EMPTY_ARRAY.bytes),
+            Type::Array => Cow::Borrowed(JsonNode::EMPTY_ARRAY.bytes),
             _ => Cow::Owned(encode(tag::STRING, &[])),
         };
         self.push("JSON.SET", &[text(&first)]);
-        self.change(Node::of(&first), value);
+        self.change(JsonNode::of(&first), value);
     }
 
     /// The members up to the last one that no path can name. A null stands in for each large value
     /// that can be set afterwards.
-    fn start_of_object(&self, object: Node<'_>) -> Vec<u8> {
+    fn start_of_object(&self, object: JsonNode<'_>) -> Vec<u8> {
         let mut parts = Vec::new();
         let mut needed = 0;
         for (name, value) in object.children().pairs() {
             let can_name = self.can_name(name.body);
             let is_deferred = can_name && value.bytes.len() > MAX_REPLACED_BYTES;
-            parts.extend([name.bytes, if is_deferred { Node::NULL.bytes } else { value.bytes }]);
+            parts.extend([name.bytes, if is_deferred { JsonNode::NULL.bytes } else { value.bytes }]);
             if !can_name {
                 needed = parts.len();
             }
@@ -121,7 +121,7 @@ impl Script<'_> {
         encode(tag::OBJECT, &parts[..needed])
     }
 
-    fn change(&mut self, old: Node<'_>, new: Node<'_>) {
+    fn change(&mut self, old: JsonNode<'_>, new: JsonNode<'_>) {
         match (old.kind(), new.kind()) {
             _ if old.bytes == new.bytes => {}
             _ if new.bytes.len() <= MAX_REPLACED_BYTES => self.set(new),
@@ -132,7 +132,7 @@ impl Script<'_> {
         }
     }
 
-    fn change_members(&mut self, old: Node<'_>, new: Node<'_>) {
+    fn change_members(&mut self, old: JsonNode<'_>, new: JsonNode<'_>) {
         let changes = member_changes(old, new);
         let deleted = changes.iter().filter(|change| change.new.is_none()).count();
         let empties = deleted > 0 && deleted == old.children().pairs().count();
@@ -161,7 +161,7 @@ impl Script<'_> {
         for (offset, (before, after)) in old.iter().zip(new).take(paired).enumerate() {
             if before != after {
                 let index = (start + offset).to_string();
-                self.below(index.as_bytes(), |script| script.change(Node::of(before), Node::of(after)));
+                self.below(index.as_bytes(), |script| script.change(JsonNode::of(before), JsonNode::of(after)));
             }
         }
         self.delete(start + paired, old.len() - end - paired, &old[old.len() - end..]);
@@ -172,7 +172,7 @@ impl Script<'_> {
     fn delete(&mut self, index: usize, count: usize, following: &[&[u8]]) {
         match (index, following.len()) {
             _ if count == 0 => {}
-            (0, 0) => self.set(Node::EMPTY_ARRAY),
+            (0, 0) => self.set(JsonNode::EMPTY_ARRAY),
             (0, kept) => self.trim(count..count + kept),
             (_, kept) if kept == 0 || count > kept.max(MAX_BATCH_ITEMS) => {
                 self.trim(0..index);
@@ -207,7 +207,7 @@ impl Script<'_> {
             }
             self.push("JSON.ARRINSERT", &arguments);
             if is_large {
-                self.below(&arguments[0], |script| script.set(Node::of(items[0])));
+                self.below(&arguments[0], |script| script.set(JsonNode::of(items[0])));
             }
             let count = arguments.len() - 1;
             (index, items) = (index + count, &items[count..]);
@@ -225,7 +225,7 @@ impl Script<'_> {
 }
 
 /// A member can be added only at the end. So one that is out of its new order is deleted, and added again.
-fn member_changes<'n>(old: Node<'n>, new: Node<'n>) -> Vec<MemberChange<'n>> {
+fn member_changes<'n>(old: JsonNode<'n>, new: JsonNode<'n>) -> Vec<MemberChange<'n>> {
     let mut changes = Vec::new();
     let mut wanted = new.children().pairs().peekable();
     for (name, before) in old.children().pairs() {
@@ -251,12 +251,12 @@ fn leading_items_to_drop(old: &[&[u8]], new: &[&[u8]]) -> usize {
     }
 }
 
-fn items(array: Node<'_>) -> Vec<&[u8]> {
+fn items(array: JsonNode<'_>) -> Vec<&[u8]> {
     array.children().map(|item| item.bytes).collect()
 }
 
 fn text(node: &[u8]) -> Vec<u8> {
-    let (node, mut writer) = (Node::of(node), Writer::with_limit(usize::MAX));
+    let (node, mut writer) = (JsonNode::of(node), Writer::with_limit(usize::MAX));
     writer.node(&Document::inline(node), node);
     writer.finish().unwrap_or_default()
 }

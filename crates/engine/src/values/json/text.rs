@@ -1,6 +1,6 @@
 //! Writes values as JSON text, byte for byte as Redis does.
 
-use super::{Document, MAX_NESTING, Node, Number, Type};
+use super::{Document, JsonNode, MAX_NESTING, Number, Type};
 use crate::commands::CommandError;
 use keyval_resp as resp;
 
@@ -49,7 +49,7 @@ impl<'s> Writer<'s> {
         }
     }
 
-    pub fn node(&mut self, document: &Document<'_>, node: Node<'_>) {
+    pub fn node(&mut self, document: &Document<'_>, node: JsonNode<'_>) {
         match node.kind() {
             _ if self.is_full() => {}
             Type::String => self.string(&document.text(node)),
@@ -69,7 +69,7 @@ impl<'s> Writer<'s> {
         }
     }
 
-    pub fn array<'n>(&mut self, document: &Document<'_>, items: impl IntoIterator<Item = Node<'n>>) {
+    pub fn array<'n>(&mut self, document: &Document<'_>, items: impl IntoIterator<Item = JsonNode<'n>>) {
         self.open(b'[');
         for item in items {
             self.entry();

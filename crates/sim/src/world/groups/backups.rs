@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use keyval_commands::view::PortKind;
+use keyval_dispatch::view::PortKind;
 use keyval_engine::keyspace::{Collection, Keyspace, Ledger};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
@@ -17,7 +17,7 @@ use rand::Rng;
 
 use super::census::Census;
 use crate::client::backup::{Action, Backup, PAUSE_MS};
-use crate::client::backup_log::{BackupLog, Progress};
+use crate::client::backup_log::{BackupLog, RoundOutcome};
 use crate::client::teller::Keys;
 use crate::clock::Time;
 use crate::network::{Host, between};
@@ -175,12 +175,12 @@ impl World {
         let progress = match outcome {
             RequestOutcome::Reply(Reply::Array(replies)) if replies.len() == *parts => log.receive(replies),
             RequestOutcome::Reply(reply) if *parts == 1 => log.receive(std::slice::from_ref(reply)),
-            _ => Progress::Ended,
+            _ => RoundOutcome::Ended,
         };
         let mut pause = Duration::ZERO;
         match progress {
-            Progress::Ended => return self.end_backup("group_backup_logs_ended"),
-            Progress::AtCut if running.is_judged => {
+            RoundOutcome::Ended => return self.end_backup("group_backup_logs_ended"),
+            RoundOutcome::AtCut if running.is_judged => {
                 let restored = log.restored();
                 if let Err(what) = self.check_copies(&running, (0..).map(RangeId).zip(&restored)) {
                     self.checkers.violate(self.queue.now(), "backups", format!("at a cut of the log, {what}"));
@@ -188,10 +188,10 @@ impl World {
                 self.groups.count("group_backup_cuts_checked");
                 pause = between(&mut self.random, CUT_PAUSE);
             }
-            Progress::Continues if log.is_amid_hold() && self.random.gen_ratio(1, 2) => {
+            RoundOutcome::Continues if log.is_amid_hold() && self.random.gen_ratio(1, 2) => {
                 pause = between(&mut self.random, CUT_PAUSE)
             }
-            Progress::AtCut | Progress::Continues => {}
+            RoundOutcome::AtCut | RoundOutcome::Continues => {}
         }
         self.groups.backups.running = Some(running);
         self.later(pause, Event::Backup);

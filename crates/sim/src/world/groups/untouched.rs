@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::store::Archiving;
 use keyval_messages::client::Reply;
+use keyval_store::store::Archiving;
 use keyval_types::RangeId;
 use rand::Rng;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::memory_rules::MemoryRules;
-use keyval_machines::store::Store;
+use keyval_store::store::Store;
 use keyval_types::{Database, Eviction, RangeId, Version};
 
 use super::{policy_of, scope_of};

@@ -217,7 +217,7 @@ impl Catalog {
 
     /// The ranges to compact, in order. First come those whose tail has outgrown their base, which bounds what a restart reads to
     /// little more than the copy (a few times more after a crash under load). Then come those that pin the oldest appends, while the
-    /// log is several times the size of all copies. Replicas rewrite small copies from memory before that (`keyval_machines::chain`).
+    /// log is several times the size of all copies. Replicas rewrite small copies from memory before that (`keyval_store::chain`).
     pub fn due_for_compaction(&self, sizes: &Sizes, busy: bool) -> Vec<RangeId> {
         let times = if busy { BUSY_FACTOR } else { 1 };
         // Fast path, as this runs after every append: no range can have more uncompacted bytes than the whole log.

@@ -52,8 +52,8 @@ impl SkippedKeys {
                 return self.overwrite(to, self.0.contains(&here(from)));
             }
             _ => {
-                let Ok(spec) = keyval_commands::resolve(arguments) else { return Verdict::Apply };
-                let keys: BTreeSet<Name> = keyval_commands::keys(spec, arguments).map(here).collect();
+                let Ok(spec) = keyval_dispatch::resolve(arguments) else { return Verdict::Apply };
+                let keys: BTreeSet<Name> = keyval_dispatch::keys(spec, arguments).map(here).collect();
                 if !keys.is_disjoint(&self.0) {
                     return if keys.is_subset(&self.0) { Verdict::Ignore } else { Verdict::Refuse };
                 }

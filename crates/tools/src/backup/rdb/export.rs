@@ -12,7 +12,7 @@ use keyval_rdb_file::{Format, Key, WriteError, Writer};
 use keyval_types::RangeId;
 
 use crate::backup::connection::Connection;
-use crate::backup::copying::Progress;
+use crate::backup::copying::CopyObserver;
 use crate::backup::folder::Sum;
 use crate::backup::reading::MeshReader;
 use crate::backup::scalars::Blob;

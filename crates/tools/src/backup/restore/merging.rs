@@ -19,7 +19,7 @@ use super::present::{self, ask};
 use crate::backup::Failure;
 use crate::backup::heads::Heads;
 use crate::backup::scalars::Blob;
-use crate::backup::staging::{Staging, Step, TTL_MS, temporary_name};
+use crate::backup::staging::{Staging, TTL_MS, WriteStep, temporary_name};
 use crate::backup::value::{Key, Value};
 
 const LIST_SCRIPT: &str = include_str!("merge_list.lua");
@@ -205,10 +205,10 @@ fn write(heads: &mut Heads<'_>, key: &Key) -> Result<(), Failure> {
         let batch: Vec<(Slot, &[u8])> = staging.batch().iter().map(|command| (slot, &command[..])).collect();
         let outcomes = heads.exchange(&batch);
         match staging.advance(outcomes) {
-            Step::Continue => {}
-            Step::Wait(cause) => heads.wait(cause)?,
-            Step::Written | Step::Exists | Step::Expired => return Ok(()),
-            Step::Failed(failure) => return Err(failure),
+            WriteStep::Continue => {}
+            WriteStep::Wait(cause) => heads.wait(cause)?,
+            WriteStep::Written | WriteStep::Exists | WriteStep::Expired => return Ok(()),
+            WriteStep::Failed(failure) => return Err(failure),
         }
     }
 }

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keyval_commands::mesh::{SavedRule, SettingsReport, unset_value};
 use keyval_control::compatibility::Compatibility;
 use keyval_control::operations::DEFAULT;
 use keyval_control::spread::Spread;
+use keyval_dispatch::mesh::{SavedRule, SettingsReport, unset_value};
 use keyval_engine::commands::groups::Pattern;
 
-use super::steps::{Step, Steps};
+use super::steps::{RestoreStep, Steps};
 use crate::backup::state::MeshState;
 
 /// The parameters that decide whether the mesh keeps a key.
@@ -29,8 +29,8 @@ fn differences<'a, K: Ord, V: PartialEq>(
     keys.into_iter().filter(|key| wanted.get(key) != present.get(key)).map(|key| (key, wanted.get(key)))
 }
 
-fn configure(key: &str, value: &str) -> Step {
-    Step::new(format!("the setting {key}"), &["MESH", "CONFIGURE", key, value])
+fn configure(key: &str, value: &str) -> RestoreStep {
+    RestoreStep::new(format!("the setting {key}"), &["MESH", "CONFIGURE", key, value])
 }
 
 pub fn add_settings(steps: &mut Steps, wanted: &MeshState, present: &MeshState, has_backup_target: bool) {
@@ -87,7 +87,7 @@ fn add_parameters(steps: &mut Steps, saved: &BTreeMap<String, String>, current: 
         if wanted.is_none() && current[name] == unset {
             continue;
         }
-        let step = Step::new(format!("the parameter {name}"), &["CONFIG", "SET", name, value]);
+        let step = RestoreStep::new(format!("the parameter {name}"), &["CONFIG", "SET", name, value]);
         match steps.admit(step, wanted.is_none()) {
             Some(_) if MEMORY_PARAMETERS.contains(&name.as_str()) => memory.extend([name.as_str(), value]),
             step => steps.after_keys.extend(step),
@@ -95,7 +95,7 @@ fn add_parameters(steps: &mut Steps, saved: &BTreeMap<String, String>, current: 
     }
     if !memory.is_empty() {
         let command = [&["CONFIG", "SET"], &memory[..]].concat();
-        steps.memory.push(Step::new(format!("the parameters {}", memory.join(" ")), &command));
+        steps.memory.push(RestoreStep::new(format!("the parameters {}", memory.join(" ")), &command));
     }
 }
 
@@ -129,7 +129,7 @@ pub fn add_groups(steps: &mut Steps, saved: &SettingsReport, current: &SettingsR
     for group in &current.groups {
         let namesake = saved.groups.iter().find(|other| other.name == group.name);
         if namesake.is_none_or(|wanted| !lacks(&wanted.patterns, &group.patterns).is_empty()) {
-            let step = Step::new(format!("the group {}", group.name), &["MESH", "GROUP", "REMOVE", &group.name]);
+            let step = RestoreStep::new(format!("the group {}", group.name), &["MESH", "GROUP", "REMOVE", &group.name]);
             let step = steps.admit(step, true);
             steps.before_keys.extend(step);
         }
@@ -137,7 +137,7 @@ pub fn add_groups(steps: &mut Steps, saved: &SettingsReport, current: &SettingsR
     let allowed = lacks(&saved.forbidden, &current.forbidden);
     for (action, patterns) in [("ALLOW", allowed), ("FORBID", lacks(&current.forbidden, &saved.forbidden))] {
         if !patterns.is_empty() {
-            let step = Step::new("the forbidden patterns".into(), &["MESH", "GROUP", action]);
+            let step = RestoreStep::new("the forbidden patterns".into(), &["MESH", "GROUP", action]);
             let step = steps.admit(with_patterns(step, &patterns), action == "ALLOW");
             steps.before_keys.extend(step);
         }
@@ -145,7 +145,7 @@ pub fn add_groups(steps: &mut Steps, saved: &SettingsReport, current: &SettingsR
     for group in &saved.groups {
         let namesake = current.groups.iter().find(|other| other.name == group.name);
         if namesake.is_none_or(|present| !lacks(&present.patterns, &group.patterns).is_empty()) {
-            let step = Step::new(format!("the group {}", group.name), &["MESH", "GROUP", "ADD", &group.name]);
+            let step = RestoreStep::new(format!("the group {}", group.name), &["MESH", "GROUP", "ADD", &group.name]);
             steps.before_keys.push(with_patterns(step, &group.patterns));
         }
         let rule = group.memory.as_ref();
@@ -157,7 +157,7 @@ pub fn add_groups(steps: &mut Steps, saved: &SettingsReport, current: &SettingsR
     }
 }
 
-fn with_patterns(mut step: Step, patterns: &[Pattern]) -> Step {
+fn with_patterns(mut step: RestoreStep, patterns: &[Pattern]) -> RestoreStep {
     for pattern in patterns {
         let kind = if matches!(pattern, Pattern::Key(_)) { "KEY" } else { "PREFIX" };
         step.command.extend([Bytes::from(kind), Bytes::copy_from_slice(pattern.start())]);
@@ -166,11 +166,11 @@ fn with_patterns(mut step: Step, patterns: &[Pattern]) -> Step {
 }
 
 /// Without a rule, the step removes that of the mesh.
-fn memory_step(kind: &str, name: &str, rule: Option<&SavedRule>) -> Step {
+fn memory_step(kind: &str, name: &str, rule: Option<&SavedRule>) -> RestoreStep {
     let policy = rule.and_then(|rule| rule.policy.as_deref()).unwrap_or("default");
     let limit = rule.and_then(|rule| rule.limit).map_or_else(|| "none".to_owned(), |limit| limit.to_string());
     let arguments = ["MESH", "MEMORY", "SET", kind, name, "POLICY", policy, "LIMIT", &limit];
-    Step::new(format!("the memory rule of {kind} {name}"), &arguments)
+    RestoreStep::new(format!("the memory rule of {kind} {name}"), &arguments)
 }
 
 #[cfg(test)]

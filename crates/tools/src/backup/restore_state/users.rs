@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keyval_acl::DEFAULT_USER;
 
-use super::steps::{Step, Steps};
+use super::steps::{RestoreStep, Steps};
 use crate::backup::scalars::Blob;
 
 /// The rules that take away all permissions of a user, and leave its passwords.
@@ -27,14 +27,14 @@ impl User {
         self.rules.iter().filter(|rule| !is_login(rule)).cloned().collect()
     }
 
-    fn step(&self, action: &str) -> Step {
-        let mut step = Step::new(format!("the user {}", self.name.escape_ascii()), &["ACL", action]);
+    fn step(&self, action: &str) -> RestoreStep {
+        let mut step = RestoreStep::new(format!("the user {}", self.name.escape_ascii()), &["ACL", action]);
         step.command.push(self.name.clone());
         step
     }
 
     /// None if the mesh's user of this name is as wanted.
-    fn restore(&self, present: Option<&Self>, default_has_node_password: bool) -> Option<Step> {
+    fn restore(&self, present: Option<&Self>, default_has_node_password: bool) -> Option<RestoreStep> {
         // A password from the old nodes' settings must not override that of the new nodes, and an open mesh must not open a closed one.
         let is_open = self.rules.iter().any(|rule| rule[..] == *b"nopass");
         let keeps_passwords = self.name[..] == *DEFAULT_USER && (default_has_node_password || is_open);
@@ -86,7 +86,7 @@ mod tests {
     fn commands(users: &[&'static str], login: &str, default_has_node_password: bool) -> Vec<String> {
         let users: Vec<Blob> = users.iter().map(|line| Blob(Bytes::from(*line))).collect();
         let existing = [Blob(Bytes::from("user same on"))];
-        let text = |step: &Step| {
+        let text = |step: &RestoreStep| {
             step.command[2..].iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>().join(" ")
         };
         let mut steps = Steps::default();

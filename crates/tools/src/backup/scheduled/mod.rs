@@ -26,7 +26,7 @@ pub use super::cancellation::Cancellation;
 use super::catalog::{self, Condition, Entry};
 pub use super::connection::Connect;
 use super::connection::Connection;
-use super::copying::Progress;
+use super::copying::CopyObserver;
 use super::folder::{Data, Manifest};
 use super::objects::{Objects, Place};
 use super::state::MeshState;
@@ -228,7 +228,7 @@ fn copy(job: &Job, folder: &Path) -> Result<(Data, Manifest, Duration), Failure>
 
 struct Silent;
 
-impl Progress for Silent {
+impl CopyObserver for Silent {
     fn copied(&self, _: usize, _: u64) {}
     fn notice(&self, _: &str) {}
 }

@@ -9,7 +9,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 use keyval_acl::{DEFAULT_USER, PasswordHash, User, check_name, file};
-use keyval_commands::acl::find_name;
+use keyval_dispatch::acl::find_name;
 use keyval_os::output::{escape_field, hexadecimal};
 
 use super::conversion::Conversion;
@@ -78,7 +78,7 @@ impl Conversion {
                 return Err(rename.error("expected a command and its new name"));
             };
             let command = command.to_lowercase();
-            if keyval_commands::lookup(command.as_bytes()).is_none() {
+            if keyval_dispatch::lookup(command.as_bytes()).is_none() {
                 self.report.note(Verdict::Unnecessary, &rename, "keyval does not have this command.");
                 continue;
             }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use keyval_acl::User;
-use keyval_commands::acl::find_name;
+use keyval_dispatch::acl::find_name;
 
 use super::access::read_users;
 use super::conversion::Conversion;

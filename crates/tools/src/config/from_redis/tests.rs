@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use keyval_commands::acl::find_name;
+use keyval_dispatch::acl::find_name;
 use keyval_settings::{ArchiveMode, Settings, Sources};
 use keyval_types::Eviction;
 use proptest::prelude::*;

@@ -6,13 +6,13 @@ use super::follower::Follower;
 use crate::migrate::source::info::Position;
 use crate::migrate::{Error, Result, verify};
 use crate::transfer::cut_over::Following;
-use crate::transfer::progress::Progress;
+use crate::transfer::progress::ProgressDisplay;
 use crate::transfer::watch::Doubt;
 
 impl Following for Follower<'_> {
     type Error = Error;
 
-    fn progress(&self) -> &Progress {
+    fn progress(&self) -> &ProgressDisplay {
         self.progress
     }
 

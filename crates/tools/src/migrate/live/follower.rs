@@ -16,7 +16,7 @@ use crate::migrate::libraries::Libraries;
 use crate::migrate::source::Source;
 use crate::migrate::target::Target;
 use crate::migrate::{Error, Migration, Result};
-use crate::transfer::progress::Progress;
+use crate::transfer::progress::ProgressDisplay;
 
 /// How often the source's primaries are looked up.
 const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ const MAX_RECOPY_PAUSE: Duration = Duration::from_secs(2);
 pub struct Follower<'a> {
     pub source: &'a mut Source,
     pub target: &'a mut Target,
-    pub progress: &'a Progress,
+    pub progress: &'a ProgressDisplay,
     pub writer: Writer<'a>,
     pub shards: &'a mut [Shard],
     pub slots: Slots,

@@ -87,7 +87,7 @@ impl Follower<'_> {
     fn keys_of_unknown(&mut self, shard: usize, arguments: &[Bytes]) -> Result<Vec<Key>> {
         let (address, database) = (self.shards[shard].feed.state().address.clone(), self.shards[shard].database);
         let name = Blob(arguments[0].clone());
-        let is_script = keyval_commands::lookup(&name).is_some_and(|spec| spec.group == "scripting");
+        let is_script = keyval_dispatch::lookup(&name).is_some_and(|spec| spec.group == "scripting");
         let question = [&["COMMAND".into(), "GETKEYS".into()], arguments].concat();
         let why = match self.source.call(&address, 0, &question).map(strings) {
             _ if is_script => "the source replicates scripts instead of their effects".to_owned(),

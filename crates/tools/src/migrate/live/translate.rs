@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use keyval_client::command;
-use keyval_commands::Spec;
+use keyval_dispatch::Spec;
 
 use super::deadlines::{Change, NEVER};
 use crate::backup::aof::ambiguity::Ambiguity;
@@ -142,8 +142,8 @@ fn set(database: u64, key: &Bytes, value: &[u8], options: &[Bytes]) -> Write {
 
 /// Translates a write command that keyval has. `None` for any other command, and for scripts, which may touch any key.
 fn known(database: u64, name: &[u8], arguments: &[Bytes]) -> Option<Vec<Write>> {
-    let spec = keyval_commands::resolve(arguments).ok().filter(|spec| spec.writes() && spec.group != "scripting")?;
-    let keys: Vec<_> = keyval_commands::keys(spec, arguments).map(|key| (database, key.clone())).collect();
+    let spec = keyval_dispatch::resolve(arguments).ok().filter(|spec| spec.writes() && spec.group != "scripting")?;
+    let keys: Vec<_> = keyval_dispatch::keys(spec, arguments).map(|key| (database, key.clone())).collect();
     let read_only = (0..keys.len()).filter(|index| is_read_only(spec, *index)).collect();
     let change = expiry_change(name, arguments).filter(|_| has_same_result(name, arguments));
     if change.is_some() && matches!(name, b"xadd" | b"xtrim") {
@@ -303,7 +303,7 @@ mod tests {
 
         #[test]
         fn every_write_names_a_key_whatever_its_arguments(
-            spec in prop::sample::select(keyval_commands::TABLE),
+            spec in prop::sample::select(keyval_dispatch::TABLE),
             rest in prop::collection::vec(prop::sample::select(&["k", "1", "2", "-1", "pxat", "fields", "maxlen", "db"][..]), 0..7),
         ) {
             let arguments: Vec<Bytes> = [spec.name].into_iter().chain(rest).map(Bytes::from).collect();

@@ -5,11 +5,11 @@ mod read_ahead;
 mod reading;
 
 use bytes::{Buf, BytesMut};
-use keyval_machines::direct::ParsedCommand;
-use keyval_machines::store::Store;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_pipeline::{Pipeline, Turn};
 use keyval_resp::{Limits, Parser, ProtocolError};
+use keyval_store::direct::ParsedCommand;
+use keyval_store::store::Store;
 use keyval_types::{Instant, Now};
 
 use self::read_ahead::ReadAhead;

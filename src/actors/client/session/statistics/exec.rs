@@ -6,12 +6,12 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use keyval_commands::statistics::{Excerpt, Outcome, request_bytes};
-use keyval_commands::transaction::Transaction;
-use keyval_commands::{Spec, lookup};
+use keyval_dispatch::statistics::{Excerpt, Outcome, request_bytes};
+use keyval_dispatch::transaction::Transaction;
+use keyval_dispatch::{Spec, lookup};
 use keyval_engine::commands::signal::error_text;
-use keyval_machines::direct::DirectTransaction;
 use keyval_messages::client::Reply;
+use keyval_store::direct::DirectTransaction;
 use keyval_types::Instant;
 use smallvec::SmallVec;
 

@@ -8,14 +8,14 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use keyval_commands::connection::awaits_earlier_commands;
-use keyval_commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
-use keyval_commands::{Spec, Work};
-use keyval_machines::direct::DirectTransaction;
+use keyval_dispatch::connection::awaits_earlier_commands;
+use keyval_dispatch::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
+use keyval_dispatch::{Spec, Work};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::Report;
 use keyval_messages::response::code_of;
 use keyval_pipeline::{Batch, Known};
+use keyval_store::direct::DirectTransaction;
 use keyval_types::Instant;
 
 use super::exec::{EXEC_REQUEST_BYTES, Queued};

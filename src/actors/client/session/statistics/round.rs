@@ -4,10 +4,10 @@
 //! The rest of the round trip went into queues and replication. It is charged to the first command
 //! that had to wait at its head, or else to the first write, or else to the first command.
 
-use keyval_commands::statistics::{Excerpt, Outcome};
+use keyval_dispatch::statistics::{Excerpt, Outcome};
 use keyval_engine::commands::DataCommand;
-use keyval_machines::router::raw::{RawCommand, RawCommands, RawReply};
 use keyval_messages::response::Response;
+use keyval_store::router::raw::{RawCommand, RawCommands, RawReply};
 use keyval_types::Instant;
 
 use super::{Measurement, Statistics, Summary, nanos_between};

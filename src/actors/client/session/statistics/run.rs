@@ -1,9 +1,9 @@
 //! Times the commands that run straight on this worker's store. To save clock reads, consecutive cheap commands are timed together
 //! and each gets the average. Any other command is timed alone.
 
-use keyval_commands::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
+use keyval_dispatch::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
 use keyval_engine::commands::Call;
-use keyval_machines::store::PREFETCH_GROUP;
+use keyval_store::store::PREFETCH_GROUP;
 use keyval_types::Instant;
 use smallvec::SmallVec;
 

@@ -10,7 +10,7 @@ use keyval_messages::client::Reply;
 use super::read::{BYTES_PER_ELEMENT, Member, PAGE, Page, Read};
 use crate::commands::cross_range::executor::{Command, Executor};
 use crate::commands::cross_range::failure::{Failure, malformed};
-use crate::commands::cross_range::protocol::Step;
+use crate::commands::cross_range::protocol::RangeStep;
 use crate::commands::groups::Locator;
 
 /// The first round reads between so many elements of each operand. They are wasted on an operand that is only searched.
@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Runs steps, each at the head of its key, which together read or look up so many elements.
-    pub fn round(&self, steps: Vec<(&[u8], Step)>, elements: usize) -> Result<Vec<Reply>, Failure> {
+    pub fn round(&self, steps: Vec<(&[u8], RangeStep)>, elements: usize) -> Result<Vec<Reply>, Failure> {
         if steps.is_empty() {
             return Ok(Vec::new());
         }
@@ -84,8 +84,13 @@ impl<'a> Reader<'a> {
 }
 
 /// The step that reads the elements at these ranks, or the first of them.
-pub(super) fn read(key: &[u8], ranks: Range<usize>) -> Step {
-    Step::Read(Read { key: Bytes::copy_from_slice(key), selection: Vec::new(), skip: ranks.start, count: ranks.len() })
+pub(super) fn read(key: &[u8], ranks: Range<usize>) -> RangeStep {
+    RangeStep::Read(Read {
+        key: Bytes::copy_from_slice(key),
+        selection: Vec::new(),
+        skip: ranks.start,
+        count: ranks.len(),
+    })
 }
 
 /// Goes through the elements of several operands, one after the other. Small operands share a round.

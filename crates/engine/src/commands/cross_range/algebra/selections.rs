@@ -11,7 +11,7 @@ use super::reader::{Operands, Reader, read};
 use super::stop::Stop;
 use crate::commands::cross_range::failure::malformed;
 use crate::commands::cross_range::parts::owned;
-use crate::commands::cross_range::protocol::Step;
+use crate::commands::cross_range::protocol::RangeStep;
 use crate::commands::geo::search::{Keep, Storing};
 use crate::keyspace::Kind;
 use crate::values::score;
@@ -34,7 +34,7 @@ pub(super) fn store_area(reader: &Reader<'_>) -> Result<Reply, Stop> {
         let call = reader.command.call;
         let mut arguments = owned(&call.args);
         call.command.key_places(call.args.0).for_each(|index| arguments[index] = Bytes::copy_from_slice(source));
-        let reply = reader.round(vec![(source, Step::Probe(arguments))], 0)?.pop();
+        let reply = reader.round(vec![(source, RangeStep::Probe(arguments))], 0)?.pop();
         return Ok(reply.ok_or_else(malformed)?);
     };
     let (mut selection, mut effects) = Selection::open(reader, source, destination, event)?;
@@ -91,9 +91,9 @@ impl<'a> Selection<'a> {
         Ok((selection, effects))
     }
 
-    fn step(&self) -> Step {
+    fn step(&self) -> RangeStep {
         let (key, selection) = (Bytes::copy_from_slice(self.source), owned(&self.reader.command.call.args));
-        Step::Read(Read { key, selection, skip: self.covered, count: PAGE })
+        RangeStep::Read(Read { key, selection, skip: self.covered, count: PAGE })
     }
 
     fn next(&mut self) -> Result<Option<Page>, Stop> {

@@ -16,7 +16,7 @@ use super::reader::{Cursor, Operands, Reader, bytes_of};
 use super::stop::Stop;
 use crate::commands::cross_range::failure::{Failure, malformed};
 use crate::commands::cross_range::parts::owned;
-use crate::commands::cross_range::protocol::Step;
+use crate::commands::cross_range::protocol::RangeStep;
 use crate::commands::sets::sort_if_integers;
 use crate::commands::sorted_sets::algebra::{Operation, Output, Recipe, check_repeats, zero_if_nan};
 use crate::commands::{Call, set_algebra};
@@ -246,11 +246,11 @@ impl Algebra<'_> {
     }
 }
 
-fn lookup_step(input: &Input<'_>, members: &[Member]) -> Step {
+fn lookup_step(input: &Input<'_>, members: &[Member]) -> RangeStep {
     let name: &[u8] = if input.first.kind == Some(Kind::Set) { b"SMISMEMBER" } else { b"ZMSCORE" };
     let mut arguments = owned(&[name, input.key]);
     arguments.extend(members.iter().map(|member| member.name.clone()));
-    Step::Probe(arguments)
+    RangeStep::Probe(arguments)
 }
 
 /// The scores in the reply to a [`lookup_step`].

@@ -14,7 +14,7 @@ use super::stop::Stop;
 use crate::commands::CommandError;
 use crate::commands::cross_range::failure::malformed;
 use crate::commands::cross_range::parts::owned;
-use crate::commands::cross_range::protocol::Step;
+use crate::commands::cross_range::protocol::RangeStep;
 use crate::commands::sort::{Lookups, Pattern, SORTED_KINDS, Sort, Weight, compare};
 use crate::keyspace::Kind;
 
@@ -140,9 +140,9 @@ impl Run<'_, '_> {
         let mut steps: Vec<(&[u8], _)> = Vec::new();
         for (key, field) in places.iter().flatten() {
             let arguments = field.map_or_else(|| owned(&[b"GET", key]), |field| owned(&[b"HGET", key, field]));
-            steps.push((key, Step::Probe(arguments)));
+            steps.push((key, RangeStep::Probe(arguments)));
             if reports_misses {
-                steps.push((key, Step::Probe(owned(&[b"EXISTS", key]))));
+                steps.push((key, RangeStep::Probe(owned(&[b"EXISTS", key]))));
             }
         }
         let count = steps.len();

@@ -9,7 +9,7 @@ use super::log::{Digest, Entry, RangeLog};
 use crate::commands::cross_range::draft::{StepContext, run_step};
 use crate::commands::cross_range::failure::MAX_BYTES;
 use crate::commands::cross_range::pages::FIRST_PAGE_ELEMENTS;
-use crate::commands::cross_range::protocol::{Step, StepResult};
+use crate::commands::cross_range::protocol::{RangeStep, StepResult};
 use crate::commands::{CallContext, ChangeLog};
 use crate::keyspace::Keyspace;
 
@@ -36,7 +36,7 @@ impl Guesses {
     }
 
     /// What the same step gave before, which makes a loop go on, or else its result in an empty range. None if it fails there.
-    pub fn guess(&mut self, (step, digest): (&Step, Digest), range: &RangeLog, now: Now) -> Option<StepResult> {
+    pub fn guess(&mut self, (step, digest): (&RangeStep, Digest), range: &RangeLog, now: Now) -> Option<StepResult> {
         let undone = self.undone.get_mut(&digest);
         let undone = undone.and_then(|all| if all.len() > 1 { all.pop_front() } else { all.front().cloned() });
         let result = undone.or_else(|| range.recent(digest).cloned()).or_else(|| self.run_on_empty(step, now))?;
@@ -44,8 +44,8 @@ impl Guesses {
         Some(result)
     }
 
-    fn run_on_empty(&mut self, step: &Step, now: Now) -> Option<StepResult> {
-        if matches!(step, Step::Write { .. }) {
+    fn run_on_empty(&mut self, step: &RangeStep, now: Now) -> Option<StepResult> {
+        if matches!(step, RangeStep::Write { .. }) {
             return Some(StepResult::Reply(Reply::ok()));
         }
         let context = StepContext {

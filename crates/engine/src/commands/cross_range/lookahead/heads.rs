@@ -10,7 +10,7 @@ use keyval_types::RangeId;
 
 use super::log::{Digest, RangeLog};
 use crate::commands::cross_range::failure::{Failure, MAX_BYTES, malformed};
-use crate::commands::cross_range::protocol::{Plan, Step, StepResult};
+use crate::commands::cross_range::protocol::{Plan, RangeStep, StepResult};
 use crate::commands::cross_range::ranges::{Ranges, Results, Work};
 
 /// A wave takes no further range once it has this many steps, or this many bytes of them.
@@ -39,7 +39,7 @@ pub(super) enum Obstacle {
 /// The steps for one range that have not run yet.
 #[derive(Debug, Default)]
 struct Queue {
-    steps: VecDeque<(Digest, Step)>,
+    steps: VecDeque<(Digest, RangeStep)>,
     /// How many of them, at the front, are no guesses.
     certain: usize,
 }
@@ -60,7 +60,7 @@ impl Heads {
     }
 
     /// Adds a step to the next [`Heads::send`]. Certain steps precede all guesses.
-    pub fn queue(&mut self, range: RangeId, step: (Digest, Step), is_certain: bool) {
+    pub fn queue(&mut self, range: RangeId, step: (Digest, RangeStep), is_certain: bool) {
         let queue = self.queues.entry(range).or_default();
         queue.steps.push_back(step);
         queue.certain += usize::from(is_certain);

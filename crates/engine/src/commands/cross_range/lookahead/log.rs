@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use keyval_wire::codec;
 use twox_hash::XxHash3_64;
 
-use crate::commands::cross_range::protocol::{Step, StepResult};
+use crate::commands::cross_range::protocol::{RangeStep, StepResult};
 
 /// How far back the log looks for an earlier result of the same step.
 const RECENT_STEPS: usize = 16;
@@ -16,7 +16,7 @@ pub(super) struct Digest([u64; 2]);
 
 impl Digest {
     /// `buffer` is scratch space.
-    pub fn of(step: &Step, seed: u64, buffer: &mut Vec<u8>) -> Self {
+    pub fn of(step: &RangeStep, seed: u64, buffer: &mut Vec<u8>) -> Self {
         let hash = |seed: u64, bytes: &[u8]| [seed, !seed].map(|seed| XxHash3_64::oneshot_with_seed(seed, bytes));
         let put = |buffer: &mut Vec<u8>, bytes: &[u8]| {
             buffer.extend_from_slice(&bytes.len().to_le_bytes());
@@ -28,7 +28,7 @@ impl Digest {
         buffer.clear();
         match step {
             // Nearly all steps are commands, which are spared the general encoding.
-            Step::Command { arguments, needs_memory, is_scripted } => {
+            RangeStep::Command { arguments, needs_memory, is_scripted } => {
                 buffer.extend([0, u8::from(*needs_memory), u8::from(*is_scripted)]);
                 arguments.iter().for_each(|argument| put(buffer, argument));
             }

@@ -25,7 +25,7 @@ use self::log::{Digest, Entry};
 use self::stopwatch::{ROUND_TIME, STEP_TIME, Stopwatch};
 use super::failure::{Failure, MAX_BYTES, malformed};
 use super::job::{Finished, Job};
-use super::protocol::{Step, StepResult};
+use super::protocol::{RangeStep, StepResult};
 use super::ranges::Ranges;
 use super::reach::may_escape;
 use crate::commands::scripting::{Clock, ScriptLimits};
@@ -148,7 +148,7 @@ impl Lookahead {
     }
 
     /// The results of some steps. Fails with [`Failure::Abandoned`] also to end a run that may guess no more.
-    pub fn round(&mut self, steps: Vec<(RangeId, Step)>, ranges: &dyn Ranges) -> Result<Vec<StepResult>, Failure> {
+    pub fn round(&mut self, steps: Vec<(RangeId, RangeStep)>, ranges: &dyn Ranges) -> Result<Vec<StepResult>, Failure> {
         self.count_work(steps.len())?;
         self.run.steps += steps.len();
         self.run.rounds += 1;
@@ -257,7 +257,7 @@ impl Lookahead {
     }
 
     /// The results of the steps that the heads have run already, and the other steps.
-    fn known_results(&mut self, steps: Vec<(RangeId, Step)>) -> (Vec<Option<StepResult>>, Vec<Missing>) {
+    fn known_results(&mut self, steps: Vec<(RangeId, RangeStep)>) -> (Vec<Option<StepResult>>, Vec<Missing>) {
         let (mut results, mut missing) = (Vec::with_capacity(steps.len()), Vec::new());
         for (index, (range, step)) in steps.into_iter().enumerate() {
             let digest = Digest::of(&step, self.seed, &mut self.buffer);
@@ -379,5 +379,5 @@ struct Missing {
     index: usize,
     range: RangeId,
     digest: Digest,
-    step: Step,
+    step: RangeStep,
 }

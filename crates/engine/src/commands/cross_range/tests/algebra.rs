@@ -39,8 +39,8 @@ struct Meter<'a> {
 impl Ranges for Meter<'_> {
     fn run(&self, work: Vec<Work>) -> Result<Vec<Results>, Failure> {
         let steps = || work.iter().flat_map(|work| &work.steps);
-        let sent: usize = steps().map(Step::bytes).sum();
-        let only_reads = steps().all(|step| matches!(step, Step::Read(_) | Step::Probe(_)));
+        let sent: usize = steps().map(RangeStep::bytes).sum();
+        let only_reads = steps().all(|step| matches!(step, RangeStep::Read(_) | RangeStep::Probe(_)));
         let results = self.mesh.run(work)?;
         let bytes = sent + results.iter().flat_map(|it| &it.results).map(StepResult::bytes).sum::<usize>();
         let old = self.traffic.get();

@@ -35,7 +35,7 @@ struct Grouped {
 impl Ranges for Grouped {
     fn run(&self, work: Vec<Work>) -> Result<Vec<Results>, Failure> {
         for step in work.iter().flat_map(|work| &work.steps) {
-            if let Step::Cleared(keys) = step {
+            if let RangeStep::Cleared(keys) = step {
                 self.cleared.borrow_mut().extend(keys.iter().cloned());
             }
         }

@@ -73,8 +73,8 @@ fn staged_elements_are_swept_only_when_no_draft_or_intent_refers_to_them() {
     let mut elements = Page::of(&source, b"a", 0, 200).records;
     let (header, mut draft) = (elements.pop().expect("a header"), Draft::default());
     let steps = [
-        Step::Stage { key: "a".into(), is_first: true, elements, ignores_limit: false },
-        Step::Adopt { header, messages: Vec::new() },
+        RangeStep::Stage { key: "a".into(), is_first: true, elements, ignores_limit: false },
+        RangeStep::Adopt { header, messages: Vec::new() },
     ];
     let plan = |keep| Plan { keep, certain: 1, write_room: usize::MAX, reply_room: usize::MAX };
     for (keep, step) in steps.chunks(1).enumerate() {

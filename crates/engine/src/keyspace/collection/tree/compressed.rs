@@ -9,14 +9,12 @@ use std::sync::Arc;
 
 use keyval_messages::chain::DataRef;
 
-use super::inner::{Inner, Node};
+use super::inner::{Inner, TreeNode};
 use super::lookups::RecentLeaf;
 use super::{LeafNode, NewRecord, Position, Records, Tree, child_by_rank, prefix};
 use crate::keyspace::collection::varint;
 use crate::keyspace::compression::copies::{self, Copies};
-use crate::keyspace::compression::{
-    CompressionDictionary, Compressor, Encoder, Goal, MAX_VALUE_BYTES, Sizes, Treatment,
-};
+use crate::keyspace::compression::{Codebook, Compressor, Encoder, Goal, MAX_VALUE_BYTES, Sizes, Treatment};
 use crate::keyspace::page::capacity;
 
 /// A compressed leaf ends with the record that reaches this many bytes of keys and values. A leaf without
@@ -39,7 +37,7 @@ const FLAG_BITS: u32 = 2;
 
 #[derive(Clone, Debug)]
 pub(super) struct CompressedLeaf {
-    dictionary: Arc<CompressionDictionary>,
+    codebook: Arc<Codebook>,
     pub frame: Box<[u8]>,
     /// The number of records.
     pub len: usize,
@@ -64,7 +62,7 @@ impl CompressedLeaf {
     }
 
     fn encoded(&self) -> Vec<u8> {
-        self.dictionary.decompress(&self.frame, self.encoded_bytes)
+        self.codebook.decompress(&self.frame, self.encoded_bytes)
     }
 
     pub fn to_plain<L: LeafNode>(&self) -> L {
@@ -136,7 +134,7 @@ fn has_small_records(leaf: &impl LeafNode) -> bool {
     leaf.memory() < OVERHEAD_BYTES + leaf.len() * MIN_RECORD_BYTES
 }
 
-impl<L: LeafNode> Node<L> {
+impl<L: LeafNode> TreeNode<L> {
     fn compressed_sizes(&self) -> Sizes {
         if let Self::Compressed(leaf) = self { leaf.sizes() } else { Sizes::default() }
     }
@@ -155,7 +153,7 @@ impl<L: LeafNode> Node<L> {
                 let frame = compressor.compress(encoder, &encoded)?[..].into();
                 let rest = (len < leaf.len()).then(|| leaf.split_at(len));
                 *self = Self::Compressed(Box::new(CompressedLeaf {
-                    dictionary: encoder.dictionary().clone(),
+                    codebook: encoder.codebook().clone(),
                     frame,
                     len,
                     encoded_bytes: encoded.len(),
@@ -167,12 +165,12 @@ impl<L: LeafNode> Node<L> {
                 compressor.spent += leaf.encoded_bytes;
                 *self = Self::Leaf(leaf.to_plain());
             }
-            Self::Compressed(leaf) if compressor.recompresses(encoder, &leaf.dictionary) => {
-                let may_stay = encoder.tolerates(&leaf.dictionary);
+            Self::Compressed(leaf) if compressor.recompresses(encoder, &leaf.codebook) => {
+                let may_stay = encoder.tolerates(&leaf.codebook);
                 match compressor.compress(encoder, &leaf.encoded()) {
                     Some(frame) if frame.len() < leaf.frame.len() || !may_stay => {
                         leaf.frame = frame[..].into();
-                        leaf.dictionary = encoder.dictionary().clone();
+                        leaf.codebook = encoder.codebook().clone();
                     }
                     _ if may_stay => {}
                     _ => *self = Self::Leaf(leaf.to_plain()),
@@ -213,22 +211,22 @@ impl<L: LeafNode> Tree<L> {
     /// Makes the leaf that covers a position plain, before it is written.
     #[cold]
     pub(super) fn expand_leaf(&mut self, position: Position<'_>) {
-        let Node::Compressed(leaf) = self.leaf_at(position).0 else { return };
+        let TreeNode::Compressed(leaf) = self.leaf_at(position).0 else { return };
         if !copies::take_expansion(leaf.sizes().saved()) {
-            let encoder = leaf.dictionary.encoder();
+            let encoder = leaf.codebook.encoder();
             let leaves = self.compressed.as_mut().expect("a tree counts its compressed leaves");
             if let Some((order, key)) = leaves.written.replace((position.order, position.key.into())) {
                 self.compress_around(Position { order, key: &key }, &encoder);
             }
         }
         let mut node = &mut self.root;
-        while let Node::Inner(inner) = node {
+        while let TreeNode::Inner(inner) = node {
             let child = inner.child_of(position);
             node = &mut inner.children[child];
         }
-        let Node::Compressed(leaf) = node else { return };
+        let TreeNode::Compressed(leaf) = node else { return };
         let sizes = leaf.sizes();
-        *node = Node::Leaf(leaf.to_plain());
+        *node = TreeNode::Leaf(leaf.to_plain());
         self.memory = self.memory + node.memory() - sizes.stored;
         self.recount(sizes, Sizes::default());
     }
@@ -245,10 +243,10 @@ impl<L: LeafNode> Tree<L> {
     }
 
     /// The leaf that covers a position, and the rank of its first record.
-    pub(super) fn leaf_at(&self, position: Position<'_>) -> (&Node<L>, usize) {
+    pub(super) fn leaf_at(&self, position: Position<'_>) -> (&TreeNode<L>, usize) {
         let mut node = &self.root;
         let mut start = 0;
-        while let Node::Inner(inner) = node {
+        while let TreeNode::Inner(inner) = node {
             let child = inner.child_of(position);
             start += inner.counts[..child].iter().sum::<usize>();
             node = &inner.children[child];
@@ -288,8 +286,8 @@ impl<L: LeafNode> Tree<L> {
         if let Some(rest) = rest {
             let children = vec![std::mem::take(&mut self.root)];
             let mut root = Inner { counts: vec![self.len], children, ..Inner::default() };
-            root.insert_after(0, rest.separator(), Node::Leaf(rest));
-            self.root = Node::Inner(Box::new(root));
+            root.insert_after(0, rest.separator(), TreeNode::Leaf(rest));
+            self.root = TreeNode::Inner(Box::new(root));
         }
         self.split_overfull_root();
         self.recount(before, after);
@@ -309,8 +307,8 @@ impl<L: LeafNode> Tree<L> {
     /// What would be compressed of a random leaf, if anything.
     pub fn excerpt(&self, random: u64) -> Option<Vec<u8>> {
         match self.leaf_of((random as usize).checked_rem(self.len)?).0 {
-            Node::Compressed(leaf) => Some(leaf.encoded()),
-            Node::Leaf(leaf) if !has_small_records(leaf) => Some(encode(leaf).0).filter(|it| !it.is_empty()),
+            TreeNode::Compressed(leaf) => Some(leaf.encoded()),
+            TreeNode::Leaf(leaf) if !has_small_records(leaf) => Some(encode(leaf).0).filter(|it| !it.is_empty()),
             _ => None,
         }
     }
@@ -322,7 +320,7 @@ impl<L: LeafNode> Records<'_, L> {
         while !self.ranks.is_empty() {
             let (node, window) = self.locate(if is_reversed { self.ranks.end - 1 } else { self.ranks.start });
             let leaf = match node {
-                Node::Compressed(leaf) => Cow::Owned(leaf.to_plain()),
+                TreeNode::Compressed(leaf) => Cow::Owned(leaf.to_plain()),
                 _ => Cow::Borrowed(self.tree.plain(node)),
             };
             let first = self.ranks.start.max(window.first_rank);

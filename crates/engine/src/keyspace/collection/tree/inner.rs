@@ -9,7 +9,7 @@ use crate::keyspace::Mover;
 const MAX_CHILDREN: usize = 64;
 
 #[derive(Clone, Debug)]
-pub(super) enum Node<L> {
+pub(super) enum TreeNode<L> {
     Leaf(L),
     Inner(Box<Inner<L>>),
     Compressed(Box<CompressedLeaf>),
@@ -24,7 +24,7 @@ pub(super) struct Inner<L> {
     pub keys: Vec<Bytes>,
     /// The number of records below each child.
     pub counts: Vec<usize>,
-    pub children: Vec<Node<L>>,
+    pub children: Vec<TreeNode<L>>,
 }
 
 type Separator = (u64, Bytes);
@@ -39,13 +39,13 @@ impl<L> Inner<L> {
     }
 }
 
-impl<L: LeafNode> Default for Node<L> {
+impl<L: LeafNode> Default for TreeNode<L> {
     fn default() -> Self {
         Self::Leaf(L::default())
     }
 }
 
-impl<L: LeafNode> Node<L> {
+impl<L: LeafNode> TreeNode<L> {
     /// Calls `edit` on the leaf that covers `position`, and rebalances the nodes below this one. Returns the change in the number
     /// of records.
     pub fn edit(&mut self, position: Position<'_>, memory: &mut usize, edit: impl FnOnce(&mut L)) -> isize {
@@ -164,7 +164,7 @@ impl<L: LeafNode> Node<L> {
 
 impl<L: LeafNode> Inner<L> {
     /// Splits an overfull root node, and returns a new root with the two halves as its children.
-    pub fn above(node: Node<L>, memory: &mut usize) -> Self {
+    pub fn above(node: TreeNode<L>, memory: &mut usize) -> Self {
         let mut root = Self { counts: vec![node.len()], children: vec![node], ..Self::default() };
         root.split_child(0, memory);
         root
@@ -194,7 +194,7 @@ impl<L: LeafNode> Inner<L> {
     }
 
     /// Inserts a node with the records that were split off a child.
-    pub fn insert_after(&mut self, child: usize, (order, key): Separator, right: Node<L>) {
+    pub fn insert_after(&mut self, child: usize, (order, key): Separator, right: TreeNode<L>) {
         self.counts[child] -= right.len();
         self.orders.insert(child, order);
         self.keys.insert(child, key);

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::compressed::{CompressedLeaf, CompressedLeaves};
-use super::inner::Node;
+use super::inner::TreeNode;
 use super::{LeafNode, Position, Tree};
 use crate::keyspace::compression::copies;
 
@@ -46,8 +46,8 @@ impl<L> fmt::Debug for RecentLeaf<L> {
 impl<L: LeafNode> Tree<L> {
     /// The plain form of a node that is a leaf.
     #[inline(always)]
-    pub(super) fn plain<'a>(&'a self, node: &'a Node<L>) -> &'a L {
-        if let Node::Leaf(leaf) = node { leaf } else { self.copy_of(node) }
+    pub(super) fn plain<'a>(&'a self, node: &'a TreeNode<L>) -> &'a L {
+        if let TreeNode::Leaf(leaf) = node { leaf } else { self.copy_of(node) }
     }
 
     /// A plain leaf that has at least the records of a node that `select` names. Also returns the slot
@@ -55,18 +55,18 @@ impl<L: LeafNode> Tree<L> {
     #[inline(always)]
     pub(super) fn plain_part<'a>(
         &'a self,
-        node: &'a Node<L>,
+        node: &'a TreeNode<L>,
         select: impl FnOnce(&L) -> Range<usize>,
     ) -> (&'a L, usize) {
-        if let Node::Leaf(leaf) = node { (leaf, 0) } else { self.copy_of_part(node, select) }
+        if let TreeNode::Leaf(leaf) = node { (leaf, 0) } else { self.copy_of_part(node, select) }
     }
 
     /// Lends the plain form of a node that is a leaf.
     #[inline(always)]
-    pub(super) fn with_plain<T>(&self, node: &Node<L>, read: impl FnOnce(&L) -> T) -> T {
+    pub(super) fn with_plain<T>(&self, node: &TreeNode<L>, read: impl FnOnce(&L) -> T) -> T {
         let mut transient = None;
         read(match node {
-            Node::Leaf(leaf) => leaf,
+            TreeNode::Leaf(leaf) => leaf,
             _ => self.copy_or_transient(node, &mut transient),
         })
     }
@@ -78,20 +78,20 @@ impl<L: LeafNode> Tree<L> {
     }
 
     #[cold]
-    fn copy_of(&self, node: &Node<L>) -> &L {
+    fn copy_of(&self, node: &TreeNode<L>) -> &L {
         let (leaf, leaves) = self.compressed_leaf(node);
         leaves.copies.get_or_make(&leaf.frame, leaf.plain_memory, || leaf.to_plain())
     }
 
     #[cold]
-    fn copy_or_transient<'a>(&'a self, node: &Node<L>, transient: &'a mut Option<Arc<L>>) -> &'a L {
+    fn copy_or_transient<'a>(&'a self, node: &TreeNode<L>, transient: &'a mut Option<Arc<L>>) -> &'a L {
         *transient = self.transient(node);
         transient.as_deref().unwrap_or_else(|| self.copy_of(node))
     }
 
     #[cold]
     #[inline(never)]
-    fn copy_of_part(&self, node: &Node<L>, select: impl FnOnce(&L) -> Range<usize>) -> (&L, usize) {
+    fn copy_of_part(&self, node: &TreeNode<L>, select: impl FnOnce(&L) -> Range<usize>) -> (&L, usize) {
         let Some(plain) = self.transient(node) else { return (self.copy_of(node), 0) };
         let (leaf, leaves) = self.compressed_leaf(node);
         let slots = select(&plain);
@@ -107,13 +107,13 @@ impl<L: LeafNode> Tree<L> {
     }
 
     /// The plain form of a compressed leaf, if no copy of the whole leaf exists or may be made.
-    fn transient(&self, node: &Node<L>) -> Option<Arc<L>> {
+    fn transient(&self, node: &TreeNode<L>) -> Option<Arc<L>> {
         let (leaf, leaves) = self.compressed_leaf(node);
         (copies::are_piling_up() && leaves.copies.get(&leaf.frame).is_none()).then(|| leaves.recent.get(leaf))
     }
 
-    fn compressed_leaf<'n>(&self, node: &'n Node<L>) -> (&'n CompressedLeaf, &CompressedLeaves<L>) {
-        let (Node::Compressed(leaf), Some(leaves)) = (node, &self.compressed) else {
+    fn compressed_leaf<'n>(&self, node: &'n TreeNode<L>) -> (&'n CompressedLeaf, &CompressedLeaves<L>) {
+        let (TreeNode::Compressed(leaf), Some(leaves)) = (node, &self.compressed) else {
             unreachable!("a tree counts its compressed leaves")
         };
         (leaf, leaves)

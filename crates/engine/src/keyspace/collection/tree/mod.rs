@@ -31,7 +31,7 @@ mod tombstones;
 
 pub(super) use chunk::{Chunk, ChunkRecord};
 use compressed::CompressedLeaves;
-use inner::{Inner, Node};
+use inner::{Inner, TreeNode};
 use leaf::Leaf;
 pub use prefetch::ElementPrefetch;
 pub(super) use tombstones::{Tombstone, Tombstones};
@@ -140,7 +140,7 @@ pub(super) trait LeafNode: Clone + Default + 'static {
 
 #[derive(Clone, Debug)]
 pub(super) struct Tree<L = Leaf> {
-    root: Node<L>,
+    root: TreeNode<L>,
     len: usize,
     memory: usize,
     /// None if there is no tombstone.
@@ -150,7 +150,7 @@ pub(super) struct Tree<L = Leaf> {
 
 impl<L: LeafNode> Default for Tree<L> {
     fn default() -> Self {
-        let root = Node::<L>::default();
+        let root = TreeNode::<L>::default();
         Self { memory: root.memory(), root, len: 0, tombstones: None, compressed: None }
     }
 }
@@ -162,7 +162,7 @@ impl Tree {
         let (mut node, mut next_leaf_order) = (&self.root, None);
         let leaf = loop {
             match node {
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     let child = inner.child_of(Position { order, key: &[] });
                     next_leaf_order = inner.orders.get(child).copied().or(next_leaf_order);
                     node = &inner.children[child];
@@ -203,7 +203,7 @@ impl<L: LeafNode> Tree<L> {
     #[inline]
     pub fn get(&self, position: Position<'_>) -> Option<L::Record<'_>> {
         let mut node = &self.root;
-        while let Node::Inner(inner) = node {
+        while let TreeNode::Inner(inner) = node {
             node = &inner.children[inner.child_of(position)];
         }
         let (leaf, _) = self.plain_part(node, move |leaf| leaf.find(position).map_or(0..0, |slot| slot..slot + 1));
@@ -236,7 +236,7 @@ impl<L: LeafNode> Tree<L> {
     pub fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
-        while let Node::Inner(inner) = node {
+        while let TreeNode::Inner(inner) = node {
             let separator = |index: usize| Position { order: inner.orders[index], key: &inner.keys[index] };
             let child = partition_point(0..inner.orders.len(), |index| is_before(separator(index)));
             rank += inner.counts[..child].iter().sum::<usize>();
@@ -291,7 +291,7 @@ impl<L: LeafNode> Tree<L> {
         let mut start = 0;
         let len = loop {
             match node {
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     if rank == start {
                         mover.boxed(inner);
                         inner.relocate(mover);
@@ -303,11 +303,11 @@ impl<L: LeafNode> Tree<L> {
                     }
                     node = &mut inner.children[child];
                 }
-                Node::Leaf(leaf) => {
+                TreeNode::Leaf(leaf) => {
                     leaf.relocate(mover);
                     break leaf.len();
                 }
-                Node::Compressed(leaf) => {
+                TreeNode::Compressed(leaf) => {
                     mover.slice(&mut leaf.frame);
                     break leaf.len;
                 }
@@ -335,7 +335,7 @@ impl<L: LeafNode> Tree<L> {
             tombstones.note_edit(position, added);
         }
         self.split_overfull_root();
-        while let Node::Inner(inner) = &mut self.root
+        while let TreeNode::Inner(inner) = &mut self.root
             && let [only] = &mut inner.children[..]
         {
             self.root = std::mem::take(only);
@@ -345,16 +345,16 @@ impl<L: LeafNode> Tree<L> {
     #[inline(always)]
     fn split_overfull_root(&mut self) {
         if self.root.is_overfull() {
-            self.root = Node::Inner(Box::new(Inner::above(std::mem::take(&mut self.root), &mut self.memory)));
+            self.root = TreeNode::Inner(Box::new(Inner::above(std::mem::take(&mut self.root), &mut self.memory)));
         }
     }
 
     /// The leaf that holds the record at this zero-based rank, and the rank of that leaf's first record.
-    fn leaf_of(&self, rank: usize) -> (&Node<L>, usize) {
+    fn leaf_of(&self, rank: usize) -> (&TreeNode<L>, usize) {
         let (mut node, mut ranks) = (&self.root, 0..self.len);
         loop {
             match node {
-                Node::Inner(inner) => {
+                TreeNode::Inner(inner) => {
                     let child;
                     (child, ranks) = child_by_rank(&inner.counts, ranks, rank);
                     node = &inner.children[child];
@@ -384,10 +384,10 @@ fn child_by_rank(counts: &[usize], Range { mut start, mut end }: Range<usize>, r
     (child, end - counts[child]..end)
 }
 
-fn pop_leaf<L: LeafNode>(node: &mut Node<L>) -> Option<Node<L>> {
-    let Node::Inner(inner) = node else { return Some(std::mem::take(node)) };
+fn pop_leaf<L: LeafNode>(node: &mut TreeNode<L>) -> Option<TreeNode<L>> {
+    let TreeNode::Inner(inner) = node else { return Some(std::mem::take(node)) };
     let leaf = pop_leaf(inner.children.last_mut()?);
-    inner.children.pop_if(|last| !matches!(last, Node::Inner(inner) if !inner.children.is_empty()));
+    inner.children.pop_if(|last| !matches!(last, TreeNode::Inner(inner) if !inner.children.is_empty()));
     leaf
 }
 
@@ -442,14 +442,14 @@ impl<'a, L: LeafNode> Records<'a, L> {
     fn enter_window(&mut self, rank: usize) -> (&'a L, Window) {
         let (node, window) = self.locate(rank);
         let entered = match node {
-            Node::Leaf(leaf) => (leaf, window),
+            TreeNode::Leaf(leaf) => (leaf, window),
             _ => self.enter_compressed(node, window, rank),
         };
         *self.window.insert(entered)
     }
 
     #[cold]
-    fn enter_compressed(&mut self, node: &'a Node<L>, window: Window, rank: usize) -> (&'a L, Window) {
+    fn enter_compressed(&mut self, node: &'a TreeNode<L>, window: Window, rank: usize) -> (&'a L, Window) {
         self.compressed_leaves += 1;
         if self.compressed_leaves >= MIN_CUT_LEAVES && ReadLimit::cuts_off() {
             self.ranks = 0..0;
@@ -464,7 +464,7 @@ impl<'a, L: LeafNode> Records<'a, L> {
     }
 
     #[inline]
-    fn locate(&self, rank: usize) -> (&'a Node<L>, Window) {
+    fn locate(&self, rank: usize) -> (&'a TreeNode<L>, Window) {
         let (gap, hidden) = match self.tombstones {
             Some(tombstones) => tombstones.gap_around(self.tree, rank),
             None => (0..usize::MAX, 0),

@@ -2,7 +2,7 @@
 
 use keyval_types::prefetch;
 
-use super::inner::Node;
+use super::inner::TreeNode;
 use super::leaf::Leaf;
 use super::{LeafNode, Position, Tree, prefix};
 
@@ -17,7 +17,7 @@ pub struct ElementPrefetch<'a> {
 
 #[derive(Clone, Copy, Debug)]
 enum Step<'a> {
-    Node(&'a Node<Leaf>),
+    Node(&'a TreeNode<Leaf>),
     Record(&'a Leaf),
     Index(&'a Leaf, &'a Tree),
     Done,
@@ -46,12 +46,12 @@ impl<'a> ElementPrefetch<'a> {
     #[inline]
     fn step(&mut self) -> bool {
         self.next = match self.next {
-            Step::Node(Node::Inner(inner)) => {
+            Step::Node(TreeNode::Inner(inner)) => {
                 let child = &inner.children[inner.child_of(self.position)];
                 prefetch::value(child);
                 Step::Node(child)
             }
-            Step::Node(Node::Leaf(leaf)) => {
+            Step::Node(TreeNode::Leaf(leaf)) => {
                 leaf.prefetch_slots();
                 Step::Record(leaf)
             }
@@ -66,7 +66,7 @@ impl<'a> ElementPrefetch<'a> {
                 }
                 _ => Step::Done,
             },
-            Step::Node(Node::Compressed(_)) | Step::Done => Step::Done,
+            Step::Node(TreeNode::Compressed(_)) | Step::Done => Step::Done,
         };
         !matches!(self.next, Step::Done)
     }

@@ -25,10 +25,10 @@ fn assert_equal(tree: &Tree, model: &Model) {
     }
 }
 
-fn height(node: &Node<Leaf>) -> usize {
+fn height(node: &TreeNode<Leaf>) -> usize {
     match node {
-        Node::Leaf(_) | Node::Compressed(_) => 1,
-        Node::Inner(inner) => 1 + height(&inner.children[0]),
+        TreeNode::Leaf(_) | TreeNode::Compressed(_) => 1,
+        TreeNode::Inner(inner) => 1 + height(&inner.children[0]),
     }
 }
 

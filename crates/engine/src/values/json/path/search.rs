@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use super::pattern::Pattern;
 use super::{Filter, Operator, Path, Segment, Selector, Term};
 use crate::commands::CommandError;
-use crate::values::json::{Document, Node, Step, Type};
+use crate::values::json::{Document, JsonNode, PathStep, Type};
 
 /// A step is about the work of visiting one value, which takes at least two bytes.
 const BASE_STEPS: usize = 4_000_000;
@@ -25,7 +25,7 @@ const NAME_BYTES_PER_LEVEL: usize = 64;
 const KEPT_PATTERNS: usize = 32;
 
 /// The steps from the root to a value.
-pub type Location = Vec<Step>;
+pub type Location = Vec<PathStep>;
 
 /// A member that can be added.
 #[derive(Debug)]
@@ -54,8 +54,8 @@ impl Trail<'_> {
     fn to_location(&self) -> Location {
         let (parent, step) = match *self {
             Self::Root => return Vec::new(),
-            Self::Member(parent, name) => (parent, Step::Name(name.to_vec())),
-            Self::Item(parent, index) => (parent, Step::Index(index)),
+            Self::Member(parent, name) => (parent, PathStep::Name(name.to_vec())),
+            Self::Item(parent, index) => (parent, PathStep::Index(index)),
         };
         let mut location = parent.to_location();
         location.push(step);
@@ -66,17 +66,17 @@ impl Trail<'_> {
 /// The values of an operand. Most have one, which then takes no allocation.
 #[derive(Default)]
 struct Values<'n> {
-    first: Option<Node<'n>>,
-    others: Vec<Node<'n>>,
+    first: Option<JsonNode<'n>>,
+    others: Vec<JsonNode<'n>>,
 }
 
 impl<'n> Values<'n> {
-    fn iter(&self) -> impl Iterator<Item = Node<'n>> {
+    fn iter(&self) -> impl Iterator<Item = JsonNode<'n>> {
         self.first.iter().chain(&self.others).copied()
     }
 }
 
-type Visit<'v, 'd> = dyn FnMut(Node<'d>, &Trail<'_>) -> Result<(), CommandError> + 'v;
+type Visit<'v, 'd> = dyn FnMut(JsonNode<'d>, &Trail<'_>) -> Result<(), CommandError> + 'v;
 
 /// The searches of one command in one document.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl<'d> Search<'d> {
     }
 
     /// The matches of a path.
-    pub fn find(&mut self, path: &Path<'_>) -> Result<Vec<Node<'d>>, CommandError> {
+    pub fn find(&mut self, path: &Path<'_>) -> Result<Vec<JsonNode<'d>>, CommandError> {
         self.collect(&path.segments, |node, _| Ok(node))
     }
 
@@ -103,7 +103,7 @@ impl<'d> Search<'d> {
     pub fn locate(
         &mut self,
         path: &Path<'_>,
-        is_wanted: impl Fn(Node<'d>) -> bool,
+        is_wanted: impl Fn(JsonNode<'d>) -> bool,
     ) -> Result<Vec<Option<Location>>, CommandError> {
         let mut levels = 0;
         self.collect(&path.segments, |node, trail| {
@@ -139,7 +139,7 @@ impl<'d> Search<'d> {
     fn collect<T>(
         &mut self,
         segments: &[Segment<'_>],
-        mut convert: impl FnMut(Node<'d>, &Trail<'_>) -> Result<T, CommandError>,
+        mut convert: impl FnMut(JsonNode<'d>, &Trail<'_>) -> Result<T, CommandError>,
     ) -> Result<Vec<T>, CommandError> {
         let (mut matches, limit, document) = (Vec::new(), self.matches_left, self.document);
         self.walk(segments, document.root(), &Trail::Root, &mut |node, trail| {
@@ -153,7 +153,7 @@ impl<'d> Search<'d> {
     fn walk(
         &mut self,
         segments: &[Segment<'_>],
-        node: Node<'d>,
+        node: JsonNode<'d>,
         trail: &Trail<'_>,
         visit: &mut Visit<'_, 'd>,
     ) -> Result<(), CommandError> {
@@ -167,7 +167,7 @@ impl<'d> Search<'d> {
         &mut self,
         selector: &Selector<'_>,
         rest: &[Segment<'_>],
-        node: Node<'d>,
+        node: JsonNode<'d>,
         trail: &Trail<'_>,
         visit: &mut Visit<'_, 'd>,
     ) -> Result<(), CommandError> {
@@ -211,7 +211,7 @@ impl<'d> Search<'d> {
         &mut self,
         filter: Option<&Filter<'_>>,
         rest: &[Segment<'_>],
-        node: Node<'d>,
+        node: JsonNode<'d>,
         trail: &Trail<'_>,
         visit: &mut Visit<'_, 'd>,
     ) -> Result<(), CommandError> {
@@ -229,18 +229,18 @@ impl<'d> Search<'d> {
         Ok(())
     }
 
-    fn admits(&mut self, filter: Option<&Filter<'_>>, node: Node<'d>) -> Result<bool, CommandError> {
+    fn admits(&mut self, filter: Option<&Filter<'_>>, node: JsonNode<'d>) -> Result<bool, CommandError> {
         self.spend(1)?;
         filter.map_or(Ok(true), |filter| self.holds(filter, node))
     }
 
-    fn holds(&mut self, filter: &Filter<'_>, node: Node<'d>) -> Result<bool, CommandError> {
+    fn holds(&mut self, filter: &Filter<'_>, node: JsonNode<'d>) -> Result<bool, CommandError> {
         self.spend(1)?;
         Ok(match filter {
             Filter::Any(filters) => self.has_outcome(filters, node, true)?,
             Filter::All(filters) => !self.has_outcome(filters, node, false)?,
             Filter::Not(filter) => !self.holds(filter, node)?,
-            Filter::Exists(Term::Literal(literal)) => literal != Node::boolean(false).bytes,
+            Filter::Exists(Term::Literal(literal)) => literal != JsonNode::boolean(false).bytes,
             Filter::Exists(term) => self.evaluate(term, node)?.first.is_some(),
             Filter::Compare(left, operator, right) => {
                 let left = self.evaluate(left, node)?;
@@ -250,7 +250,7 @@ impl<'d> Search<'d> {
         })
     }
 
-    fn has_outcome(&mut self, filters: &[Filter<'_>], node: Node<'d>, outcome: bool) -> Result<bool, CommandError> {
+    fn has_outcome(&mut self, filters: &[Filter<'_>], node: JsonNode<'d>, outcome: bool) -> Result<bool, CommandError> {
         for filter in filters {
             if self.holds(filter, node)? == outcome {
                 return Ok(true);
@@ -259,13 +259,13 @@ impl<'d> Search<'d> {
         Ok(false)
     }
 
-    fn evaluate<'n>(&mut self, term: &'n Term<'_>, current: Node<'d>) -> Result<Values<'n>, CommandError>
+    fn evaluate<'n>(&mut self, term: &'n Term<'_>, current: JsonNode<'d>) -> Result<Values<'n>, CommandError>
     where
         'd: 'n,
     {
         let document = self.document;
         let (segments, origin) = match term {
-            Term::Literal(bytes) => return Ok(Values { first: Some(Node::of(bytes)), others: Vec::new() }),
+            Term::Literal(bytes) => return Ok(Values { first: Some(JsonNode::of(bytes)), others: Vec::new() }),
             Term::Current(segments) => (segments, current),
             Term::Root(segments) => (segments, document.root()),
         };
@@ -298,7 +298,7 @@ impl<'d> Search<'d> {
         Ok(false)
     }
 
-    fn compare(&mut self, left: Node<'_>, operator: Operator, right: Node<'_>) -> Result<bool, CommandError> {
+    fn compare(&mut self, left: JsonNode<'_>, operator: Operator, right: JsonNode<'_>) -> Result<bool, CommandError> {
         let document = self.document;
         if left.kind() == right.kind() {
             let bytes_per_step = if matches!(left.kind(), Type::Array | Type::Object) { 2 } else { 16 };
@@ -355,7 +355,7 @@ fn max_matches(document: &Document<'_>) -> usize {
 }
 
 #[inline]
-fn lookup_steps(selector: &Selector<'_>, node: Node<'_>) -> usize {
+fn lookup_steps(selector: &Selector<'_>, node: JsonNode<'_>) -> usize {
     let name_bytes = match selector {
         Selector::Name(name) if node.kind() == Type::Object => name.len(),
         Selector::Index(_) | Selector::Slice { .. } if node.kind() == Type::Array => 0,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keyval_messages::chain::MAX_COPIED_BYTES;
 
 use super::{Leaf, MAX_BYTES, MAX_RECORDS, Slot};
-use crate::keyspace::collection::tree::inner::{Inner, Node};
+use crate::keyspace::collection::tree::inner::{Inner, TreeNode};
 use crate::keyspace::collection::tree::{LeafNode, NewRecord, Tree};
 use crate::keyspace::collection::varint;
 
@@ -15,7 +15,7 @@ const CHILDREN: usize = 48;
 
 /// A node that has no parent yet.
 struct Subtree {
-    node: Node<Leaf>,
+    node: TreeNode<Leaf>,
     len: usize,
     /// The order and key of its first record.
     separator: (u64, Bytes),
@@ -28,7 +28,7 @@ impl Tree {
         let mut level = Vec::new();
         while records.peek().is_some() {
             let leaf = Leaf::take_from(&mut records);
-            level.push(Subtree { len: leaf.len(), separator: leaf.separator(), node: Node::Leaf(leaf) });
+            level.push(Subtree { len: leaf.len(), separator: leaf.separator(), node: TreeNode::Leaf(leaf) });
         }
         while level.len() > 1 {
             let parents = level.len().div_ceil(CHILDREN);
@@ -54,7 +54,7 @@ impl Subtree {
             inner.children.push(node);
         }
         let separator = (inner.orders.remove(0), inner.keys.remove(0));
-        Self { separator, len: inner.counts.iter().sum(), node: Node::Inner(Box::new(inner)) }
+        Self { separator, len: inner.counts.iter().sum(), node: TreeNode::Inner(Box::new(inner)) }
     }
 }
 
