@@ -49,6 +49,7 @@ bugs! {
     HalfCopyKept "half-copy-kept" "G18: a partly streamed copy is kept, and the next transfer adds to it",
     NeverRewound "never-rewound" "G35: a joiner with a write that its source lacks always gets a full copy",
     PatchIgnored "patch-ignored" "G35: a rewound joiner keeps the records that only it has changed",
+    UncommittedTrimmed "uncommitted-trimmed" "G6: a backlog under memory pressure drops a write that is not committed",
     WrongCodebook "wrong-dictionary" "a compressed value names another codebook than the one that compressed it",
     OldCopyDropped "old-copy-dropped" "G36: a joiner drops its old copy when a full copy begins",
     RecipesToJoiner "recipes-to-joiner" "G9: a joiner that is receiving its copy is sent commands instead of values",

@@ -4,12 +4,12 @@
 //! an `Output` that leaves the process. Inputs are delivered in order and take no simulated time. A state machine can be stalled,
 //! and its inputs then queue up as they do for an actor on a busy thread.
 
-pub(crate) mod compression;
 mod control;
 mod inspection;
 mod interface;
 mod routes;
 mod session;
+pub(crate) mod upkeep;
 mod worker;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -41,11 +41,11 @@ use keyval_store::store::{Progress, Store};
 use keyval_store::{Machine, router, store};
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
-use compression::RandomCompression;
 pub(crate) use control::Proposal;
 pub use interface::{MachineId, Setup};
 pub(crate) use interface::{NodeInput, Output};
 pub(crate) use session::{Connection, MUST_BLOCK};
+use upkeep::Upkeep;
 use worker::{Worker, WorkerInput};
 
 pub use crate::deprecated::node::*;
@@ -149,8 +149,8 @@ pub struct Node {
     ownership: Ownership,
     /// One store for each worker. A range belongs to the store at its id modulo their number.
     stores: Vec<Store>,
-    /// Decides when the stores compress which values, if they do.
-    pub(crate) compression: Option<RandomCompression>,
+    /// One for each store. Empty in a scenario.
+    pub(crate) upkeep: Vec<Upkeep>,
     /// Each worker's router of client commands, wrapped in its coordinator of cross-range transactions.
     routers: Vec<Coordinator>,
     /// Each worker's sessions and bundles.
@@ -278,7 +278,7 @@ impl Node {
             heartbeat: Heartbeat::new(me, incarnation, setup.seed ^ 1).with_link_checks(),
             checks_without_data: BTreeMap::new(),
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
-            compression: None,
+            upkeep: Vec::new(),
             stores: (0..setup.workers)
                 .map(|worker| with_tiny_cells(Store::with_limits(config(worker), setup.limits)))
                 .collect(),
@@ -593,10 +593,13 @@ impl Node {
                     self.adopted = Some(adoption.clone());
                 }
                 let mut effects = std::mem::take(&mut self.buffers.store);
-                if let Some(compression) = &mut self.compression {
-                    compression.before_step(&mut self.stores[worker], now.instant);
+                if let Some(upkeep) = self.upkeep.get_mut(worker) {
+                    upkeep.before_step(&mut self.stores[worker], now);
                 }
                 self.step_store(worker, input, now, &mut effects);
+                if let Some(upkeep) = self.upkeep.get(worker) {
+                    upkeep.after_step(&self.stores[worker]);
+                }
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;
                 self.route_tail_replies(worker);

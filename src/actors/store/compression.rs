@@ -1,4 +1,4 @@
-//! Drives a store's compression: paces its walk, and trains its dictionaries on other threads.
+//! Drives a store's compression: paces its walk, and trains its codebooks on other threads.
 
 use std::rc::{Rc, Weak};
 use std::sync::atomic::Ordering;

@@ -1,6 +1,7 @@
 //! Drops writes from the backlog once it exceeds its limits or they are old, as far as no replica
 //! and no follower still needs them.
 
+use keyval_faults::planted::{self, Bug};
 use keyval_types::{Instant, Sequence};
 
 use super::Replication;
@@ -62,7 +63,8 @@ impl Replication {
         let Some(expired) = expired.filter(|stamp| self.log.backlog().knows(*stamp)) else { return 0 };
         let needed =
             self.log.backlog().bytes_after(expired.sequence).max(self.followers.unstored_bytes(&self.log, ctx));
-        let committed = self.log.in_flight(&self.membership).clean;
+        let in_flight = self.log.in_flight(&self.membership);
+        let committed = if planted::is(Bug::UncommittedTrimmed) { in_flight.applied } else { in_flight.clean };
         self.trim_backlog_to(committed, (needed.max(before.saturating_sub(budget)), usize::MAX), ctx);
         before - self.log.backlog_bytes()
     }

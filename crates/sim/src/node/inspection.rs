@@ -11,7 +11,7 @@ use keyval_store::direct::MAX_REPLY_LOG_BYTES;
 use keyval_store::store::{Handoff, Input, Limits, Progress, Store};
 use keyval_types::{Instant, RangeId};
 
-use super::compression::RandomCompression;
+use super::upkeep::Upkeep;
 use super::{Delivery, MachineId, Node, NodeInput};
 use crate::network::MAX_FRAMES;
 
@@ -84,7 +84,7 @@ impl Node {
     pub fn queues(&self, max_workers: usize) -> Vec<(&'static str, usize, usize)> {
         let stalled = self.stalled.values().map(VecDeque::len).max().unwrap_or(0);
         let held = self.stores.iter().map(Store::waiting).sum();
-        let saving = self.compression.as_ref().map_or(0, RandomCompression::largest_saving);
+        let saving = self.upkeep.first().map_or(0, Upkeep::largest_saving);
         let largest = |bytes: &dyn Fn(&Keyspace) -> usize| self.keyspaces().map(|(_, it)| bytes(it)).max().unwrap_or(0);
         // A head checks the limit against its own size, and may have compressed more than this replica.
         // The plain length of the data, less the largest saving, is a lower bound on the head's size.

@@ -31,6 +31,7 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         NeverRewound | PatchIgnored => plan.focus.is_none() && !plan.upgrades,
         OldCopyDropped => plan.focus.is_none() && !plan.upgrades && plan.memory == usize::MAX,
         WrongCodebook => plan.compresses && plan.memory == usize::MAX,
+        UncommittedTrimmed => plan.has_tight_memory && plan.focus.is_some(),
         TermsAtOnce => plan.changes_settings,
         OrderChanged | OtherLife | LoadingServes | GapApplied | StampBySequence | EarlyAck | HeadIsClean
         | DirtyRead | LeaseSeenBefore | WaitingUnleased | LeaseFromArrival | PromiseForgotten | ParkedNumbers

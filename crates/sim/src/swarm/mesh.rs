@@ -12,6 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use super::plan::{Focus, Plan, Race, generator, one_in};
 use super::{Options, pick};
 use crate::network::NetworkConditions;
+use crate::node::upkeep::UpkeepPlan;
 use crate::world::{NodeSpec, World};
 
 /// The initial mesh sizes to draw from. Repeated entries are more likely.
@@ -40,7 +41,7 @@ pub(super) fn draw(seed: u64, plan: &Plan, options: &Options, random: &mut ChaCh
     let mut world = World::new(seed, settings(seed, plan, copies, random));
     world.database = plan.database;
     world.spread = plan.spread;
-    world.compression = plan.compresses.then(Default::default);
+    world.upkeep = Some(UpkeepPlan::new(plan.compresses, plan.has_tight_memory));
     world.trace.raise_level(options.keep);
     world.sites = options.sites;
     let witness = nodes >= 3 && random.gen_ratio(1, 5);

@@ -155,6 +155,8 @@ pub(super) struct Plan {
     pub(super) sicknesses: [Sickness; 2],
     /// Whether each replica compresses its values at random.
     pub(super) compresses: bool,
+    /// Whether the nodes are short of resident memory at times, so that they empty their backlogs and hold less data.
+    pub(super) has_tight_memory: bool,
 }
 
 /// The first episode harms messages. The second is one that takes time to be judged.
@@ -196,6 +198,7 @@ impl Plan {
             // still meet their first faults while the mesh forms.
             has_sick_nodes: has_clients && !upgrades && has_room && !one_in(4, seed ^ 0x51C),
             compresses: one_in(2, seed ^ 0x25D),
+            has_tight_memory: one_in(3, seed ^ 0x7167),
             sicknesses: sicknesses(seed),
             focus: None,
             race: None,

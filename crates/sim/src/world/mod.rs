@@ -50,7 +50,7 @@ use super::client::{Client, KeyRotation};
 use super::clock::Time;
 use super::network::{self, Host, Network};
 use super::node::Output;
-use super::node::compression::LargestSaving;
+use super::node::upkeep::UpkeepPlan;
 use super::queue::Queue;
 use super::trace::Trace;
 use events::{Event, SAMPLE_INTERVAL};
@@ -107,8 +107,8 @@ pub struct World {
     pub sites: bool,
     /// How many requests each client sends without a pause after [`World::wake_clients`].
     pub(crate) burst_requests: u32,
-    /// Present if the nodes compress their values at random.
-    pub(crate) compression: Option<LargestSaving>,
+    /// Present if the stores are tended between their steps.
+    pub(crate) upkeep: Option<UpkeepPlan>,
     /// The current round of cross-range transactions: a batch of them that works on its own fresh keys.
     round: rounds::Round,
     /// The workloads that check exactly-once and the order within pipelines.
@@ -182,7 +182,7 @@ impl World {
             job_queue: JobQueue::default(),
             sites: false,
             burst_requests: 0,
-            compression: None,
+            upkeep: None,
             round: rounds::Round::default(),
             pipelines: pipelines::Pipelines::default(),
             groups: groups::Groups::default(),

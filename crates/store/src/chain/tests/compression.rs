@@ -1,4 +1,4 @@
-//! Stores that compress: before they evict or refuse, and with dictionaries that a flush ends.
+//! Stores that compress: before they evict or refuse, and with codebooks that a flush ends.
 
 use super::*;
 use crate::inspection::trim_flushed;
@@ -44,7 +44,7 @@ fn writes_wait_for_compression_before_anything_is_evicted_or_refused() {
             }
             assert!(mesh.ok(ticket), "{number}: {:?}", mesh.outcome(ticket));
         }
-        assert_eq!(waits, 1, "once there is a dictionary, the store's own steps keep up");
+        assert_eq!(waits, 1, "once there is a codebook, the store's own steps keep up");
         assert_eq!(store(&mut mesh).keys(R), 4_000);
         assert!(store(&mut mesh).used_bytes() < MAX && sizes(store(&mut mesh)).plain > 2 * MAX);
     }
@@ -57,7 +57,7 @@ fn a_dictionary_is_freed_once_its_database_is_flushed_and_erased() {
     trim_flushed(store(&mut mesh), now, Duration::from_secs(600), usize::MAX);
     (0..900).for_each(|number| _ = set(&mut mesh, number));
     tend(&mut mesh);
-    let dictionary = Arc::downgrade(store(&mut mesh).shared.encoders.get(Database::ZERO).unwrap().encoder.codebook());
+    let codebook = Arc::downgrade(store(&mut mesh).shared.encoders.get(Database::ZERO).unwrap().encoder.codebook());
     (900..2_000).for_each(|number| _ = set(&mut mesh, number));
     let late = take_training(store(&mut mesh), now).expect("the database has doubled");
 
@@ -65,8 +65,8 @@ fn a_dictionary_is_freed_once_its_database_is_flushed_and_erased() {
     set(&mut mesh, 1);
     finish_training(store(&mut mesh), now, late.run());
     assert!(store(&mut mesh).shared.encoders.get(Database::ZERO).is_none());
-    assert!(dictionary.upgrade().is_some(), "the flushed keys can still be restored");
+    assert!(codebook.upgrade().is_some(), "the flushed keys can still be restored");
     trim_flushed(store(&mut mesh), now, Duration::ZERO, 0);
     mesh.advance(1_000);
-    assert!(dictionary.upgrade().is_none());
+    assert!(codebook.upgrade().is_none());
 }

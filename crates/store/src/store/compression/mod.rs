@@ -54,6 +54,8 @@ pub(super) struct Compression {
     pass: Pass,
     /// Zero in the tests that compress every write.
     max_copied_bytes: usize,
+    /// Present in the simulator, whose few small values would otherwise stay plain: the work of one step.
+    eager_step_bytes: Option<usize>,
 }
 
 impl Default for Compression {
@@ -67,6 +69,7 @@ impl Default for Compression {
             next_survey_growth: u64::MAX,
             pass: Pass::default(),
             max_copied_bytes: MAX_COPIED_BYTES,
+            eager_step_bytes: None,
         }
     }
 }
@@ -104,12 +107,12 @@ pub fn advance(store: &mut Store, now: Instant) -> Option<Duration> {
         store.release_copies();
         store.survey(now);
     }
-    let Compression { survey, pass, .. } = &store.compression;
-    let rests = survey.urgency() == Urgency::Relaxed && pass.is_resting(now);
+    let Compression { survey, pass, eager_step_bytes, .. } = &store.compression;
+    let rests = survey.urgency() == Urgency::Relaxed && pass.is_resting(now) && eager_step_bytes.is_none();
     if rests || !survey.needs_walk() || store.compression.max_copied_bytes == 0 {
         return None;
     }
-    let spent = store.walk(now, STEP_BYTES);
+    let spent = store.walk(now, eager_step_bytes.unwrap_or(STEP_BYTES));
     store.survey(now);
     Some(match store.compression.survey.urgency() {
         Urgency::Relaxed => RELAXED_PAUSE,
@@ -195,7 +198,8 @@ impl Store {
 
     fn survey(&mut self, now: Instant) {
         let Self { compression, shared, replicas, config, .. } = self;
-        let survey = Survey::take(compression.mode, config.workers, &mut compression.pass, replicas, shared);
+        let is_eager = compression.eager_step_bytes.is_some();
+        let survey = Survey::take(compression.mode, is_eager, config.workers, &mut compression.pass, replicas, shared);
         shared.memory.set_compressing(survey.is_compressing(), survey.lagging_limits());
         survey.empty_databases().for_each(|database| shared.encoders.retire(database));
         shared.max_decompressed_mib = if survey.needs_walk() { compression.read_limit_mib } else { 0 };

@@ -89,6 +89,8 @@ struct Run {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Survey {
     mode: CompressionMode,
+    /// Whether any database is large enough, and every value is compressed if no limit applies.
+    is_eager: bool,
     workers: usize,
     /// One for each limit, in their order.
     shares: Vec<Share>,
@@ -102,6 +104,7 @@ pub(super) struct Survey {
 impl Survey {
     pub fn take(
         mode: CompressionMode,
+        is_eager: bool,
         workers: usize,
         pass: &mut Pass,
         replicas: &Replicas,
@@ -112,7 +115,7 @@ impl Survey {
         let assumed =
             Share { limit: (held + held.max(MIN_ASSUMED_HEADROOM)) as f64, used: held as f64, ..Share::default() };
         let assumed = (mode == CompressionMode::Always).then_some(assumed);
-        let mut survey = Self { mode, workers, shares, assumed, ..Self::default() };
+        let mut survey = Self { mode, is_eager, workers, shares, assumed, ..Self::default() };
         let runs = survey.count_ranges(pass, replicas, shared);
         for run in &runs {
             survey.has_compressed |= run.sizes.stored > 0;
@@ -169,7 +172,8 @@ impl Survey {
 
     /// Whether a range is to be compressed, unless that is turned off.
     fn wants(&self, range: RangeId, shared: &StoreContext) -> bool {
-        self.databases[shared.groups.database_of(range).number()].data_bytes >= MIN_TRAINED_BYTES
+        let min_bytes = if self.is_eager { 1 } else { MIN_TRAINED_BYTES };
+        self.databases[shared.groups.database_of(range).number()].data_bytes >= min_bytes
             && (self.mode == CompressionMode::Always || self.shares_of(range, shared).any(Share::is_near))
     }
 
@@ -185,6 +189,8 @@ impl Survey {
     pub fn goal(&self, range: RangeId, shared: &StoreContext) -> Goal {
         if self.mode == CompressionMode::Off || !self.wants(range, shared) {
             Goal::Nothing
+        } else if self.is_eager && self.shares.is_empty() {
+            Goal::Everything
         } else if self.shares_of(range, shared).any(|share| share.slack() < 0.0) {
             Goal::AllButHot
         } else {

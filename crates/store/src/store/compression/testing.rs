@@ -1,9 +1,7 @@
 //! Compresses far more than a node would, for the tests that show that no client or replica can tell.
 
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::keyspace::compression::{
-    Compressor, Cursor, Encoder, Goal, Trained, allow_expansion, uncompressed_bytes,
-};
+use keyval_engine::keyspace::compression::{Compressor, Encoder, Goal, Trained, allow_expansion, uncompressed_bytes};
 use keyval_types::{Instant, RangeId};
 
 use super::pass::rewrite;
@@ -33,30 +31,16 @@ pub(super) fn compress_written_ranges(store: &mut Store) {
     }
 }
 
-/// Compresses or expands a part of one range, sometimes with a new codebook. `random` decides it all.
-/// Returns that range.
-pub fn compress_at_random(store: &mut Store, now: Instant, random: u64) -> Option<RangeId> {
-    let [range, goal, budget, renewal, retries, ..] = random.to_le_bytes().map(usize::from);
-    let ranges: Vec<RangeId> = store.ranges().filter(|range| store.keys(*range) > 0).collect();
-    let range = ranges[range.checked_rem(ranges.len())?];
-    // What an earlier run has left on this thread must not matter.
-    allow_expansion(usize::MAX);
-    // Under a limit the data may only shrink.
-    let may_grow = store.shared.memory.policies().limits().is_empty();
-    let mut compressor = Compressor::default();
-    compressor.goal = match goal % 8 {
-        0 if may_grow => Goal::Nothing,
-        2.. if may_grow => Goal::Everything,
-        _ => Goal::AllButHot,
-    };
-    compressor.seconds = now.seconds();
-    compressor.room = usize::MAX;
-    compressor.budget = 64 * budget;
-    compressor.retries = retries % 8 == 0;
+/// Lets the walk work on any amount of data and without rest, in steps of this many bytes.
+pub fn walk_eagerly(store: &mut Store, step_bytes: usize) {
+    store.compression.eager_step_bytes = Some(step_bytes);
+}
+
+/// Gives a range's database a new codebook, as a training on more values would.
+pub fn renew_codebook(store: &mut Store, range: RangeId) {
     rewrite(range, &mut store.replicas, &mut store.shared, |keyspace, shared| {
-        compressor.step(encoder(range, keyspace, renewal < 4, shared), keyspace, &mut Cursor::default());
-        range
-    })
+        encoder(range, keyspace, true, shared);
+    });
 }
 
 /// The encoder of a range's database. A new one takes some values as its codebook, without a training.
