@@ -68,7 +68,7 @@ test-weekly: ## Run fuzzing, containers, Kubernetes, older releases and long sim
 
 verify: ## Check format, lints, scripts and licences; changes nothing
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
+	$(CARGO) clippy --locked --workspace --all-targets --features planted -- -D warnings
 	@command -v shellcheck >/dev/null || { echo "make verify needs shellcheck (apt-get install shellcheck)" >&2; exit 1; }
 	shellcheck $(SCRIPTS)
 	@if command -v $(ACTIONLINT) >/dev/null; then $(ACTIONLINT); else echo "the workflows are not checked: install actionlint" >&2; [ -z "$$CI" ]; fi
@@ -122,7 +122,7 @@ teeth: simulator ## Check that the simulator finds each planted bug: make teeth 
 
 # With the packages and features of `make test-long`, so that the two share their build.
 simulator:
-	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-store --bin keyval --test offline
+	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-routing --package keyval-store --bin keyval --test offline
 
 up: ## Start a founder and two drones in containers
 	$(COMPOSE) -f $(COMPOSE_FILE) up -d --build

@@ -18,7 +18,7 @@ export CI=true KEYVAL_SKIPS_FAIL=1
 export TMPDIR=${TEST_TMPDIR:-${TMPDIR:-/tmp}}
 
 # Every call selects the same packages and features, so that one build serves all of them.
-packages=(--package keyval --package keyval-store)
+packages=(--package keyval --package keyval-routing --package keyval-store)
 
 cargo_test() {
   "${CARGO:-cargo}" test --locked --no-fail-fast --profile long --features planted "${packages[@]}" "$@"

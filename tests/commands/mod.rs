@@ -116,12 +116,12 @@ fn every_command_is_in_a_script_or_a_differential_template() {
             || matches!(spec.name, "client|caching" | "client|getredir" | "client|trackinginfo")
             || matches!(spec.name, "client|unblock" | "brpoplpush")
             || is_listing(spec)
-            // tests/cluster/search sends these.
+            // tests/cluster/commands/search sends these.
             || spec.group == "search"
             || spec.name == "mesh|indexes"
             // tests/cluster/operations sends these.
             || matches!(spec.name, "mesh|log" | "mesh|flushed" | "mesh|mirror" | "mesh|webhook")
-            // tests/differential/acl.rs and tests/cluster/users.rs send these.
+            // tests/differential/acl.rs and tests/cluster/security/users.rs send these.
             || spec.name.starts_with("acl|")
             || scripted.contains(spec.name)
             || in_template(spec)

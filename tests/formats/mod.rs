@@ -5,7 +5,7 @@
 //! has a case here (see `variants!`), and the failing test then prints the line to append.
 //!
 //! The backup manifest and the archive's private framing are pinned by unit tests beside their code. Whole data directories
-//! are covered by `tests/cluster/fixture.rs` and `tests/cluster/operations/stored.rs`.
+//! are covered by `tests/cluster/upgrades/fixture.rs` and `tests/cluster/operations/stored.rs`.
 
 #[macro_use]
 mod golden;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-const HARNESS: &str = include_str!("../cluster/mesh.rs");
+const HARNESS: &str = include_str!("../cluster/support/mesh.rs");
 
 /// What the harness sets for a test that has not asked for it, and why.
 const OVERRIDES: &[(&str, &str)] = &[

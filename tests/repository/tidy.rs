@@ -7,7 +7,7 @@ use std::process::Command;
 /// Modules and the names they must not import from. Cargo enforces the layers between crates; these are the ones within a crate.
 const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ("crates/engine/src/keyspace", &["commands", "resp"]),
-    ("src/io", &["engine", "commands", "machines", "sim", "settings", "actors", "cli"]),
+    ("src/io", &["engine", "dispatch", "replication", "routing", "store", "sim", "settings", "actors", "cli"]),
     (
         "src/actors",
         &["faults", "planted", "sites", "sim", "actor_sim", "cli", "bench", "chaos", "client", "local", "tools"],
@@ -27,14 +27,15 @@ const PLAIN_DATA: &[&str] = &["crates/types", "src/messages"];
 const IMPURE: &[&str] = &["actix", "actix_rt", "tokio", "redb", "rustix", "socket2", "std::net", "std::fs"];
 
 /// The only pure files that may name actix: behind a feature, they mark the machines' inputs as actor messages.
-const ACTIX_MESSAGES: [&str; 2] = ["crates/control/src/mailbox.rs", "crates/store/src/mailbox.rs"];
+const ACTIX_MESSAGES: [&str; 3] =
+    ["crates/control/src/mailbox.rs", "crates/routing/src/mailbox.rs", "crates/store/src/mailbox.rs"];
 
-fn root() -> &'static Path {
+pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// The Rust files of a module or directory: those below `path`, and `path.rs`.
-fn sources(path: &str) -> Vec<PathBuf> {
+pub fn sources(path: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![root().join(path), root().join(path).with_extension("rs")];
     while let Some(path) = open.pop() {
@@ -97,7 +98,7 @@ fn only_the_edges_use_the_legacy_encodings() {
         "src/exports",
         // The Raft log and the reply log keep entries in those forms.
         "crates/control/src/log_entry.rs",
-        "crates/store/src/chain/replication/replies/mod.rs",
+        "crates/replication/src/replies/mod.rs",
         // The response of an older node does not say its type.
         "src/actors/state/node/calls.rs",
         // The simulator's frames and outcomes are released types.
@@ -121,28 +122,16 @@ fn only_the_edges_use_the_legacy_encodings() {
     assert_none(&violations);
 }
 
-/// Replication may use the keyspace and the store's shared state, but nothing that knows a command.
+/// Of the engine, replication may use the keyspace, but nothing that knows a command.
 #[test]
 fn replication_imports_no_command() {
-    const ALLOWED: [&str; 6] = [
-        // A visibility, not an import.
-        "crate::chain)",
-        "crate::chain::replication",
-        "crate::chain::context",
-        "crate::exactly_once",
-        "crate::store::Effect",
-        "keyval_engine::keyspace",
-    ];
-    let files = sources("crates/store/src/chain/replication");
-    assert!(!files.is_empty());
     let mut violations = Vec::new();
-    for path in files {
+    for path in sources("crates/replication/src") {
         for (number, line) in code_lines(&path) {
-            let prefixes =
-                ["crate::", "keyval_engine", "keyval_lua", "keyval_resp", "super::super", "super::execution"];
+            let prefixes = ["keyval_engine", "keyval_lua", "keyval_resp", "keyval_dispatch"];
             let mut paths =
                 prefixes.into_iter().flat_map(|prefix| line.match_indices(prefix)).map(|(at, _)| &line[at..]);
-            if let Some(import) = paths.find(|import| !ALLOWED.iter().any(|allowed| import.starts_with(allowed))) {
+            if let Some(import) = paths.find(|import| !import.starts_with("keyval_engine::keyspace")) {
                 violations.push(format!("{}:{number}: replication must not use {import}", path.display()));
             }
         }
@@ -210,9 +199,10 @@ fn every_sleep_is_a_polling_interval_or_a_deliberate_delay() {
 #[test]
 fn every_ignored_test_names_the_suite_that_runs_it() {
     let suites_for = |path: &Path| -> Option<&[&str]> {
-        let folders: [(&str, &[&str]); 6] = [
+        let folders: [(&str, &[&str]); 7] = [
             ("tests/cluster", &["slow: make test-long", "alone: make test-long", "upgrade: make test-long"]),
             ("tests/differential", &["slow: make test-long"]),
+            ("crates/routing/src", &["model: make test-long"]),
             ("crates/store/src", &["model: make test-long"]),
             ("tests/deployment", &[]),
             ("crates/engine/src", &[]),

@@ -1,4 +1,4 @@
-//! The reader and the writer on made-up files. tests/cluster/rdb has the files of real servers.
+//! The reader and the writer on made-up files. tests/cluster/copying/rdb has the files of real servers.
 
 mod compressed;
 mod recent;

@@ -11,11 +11,11 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{PATIENCE, small, start, tool};
+use crate::copying::rdb::connect;
+use crate::copying::rdb::data::{repeat, run};
 use crate::mesh::{Plan, until, until_every};
-use crate::rdb::connect;
-use crate::rdb::data::{repeat, run};
+use crate::support::webhook::serve_webhook;
 use crate::values::Noise;
-use crate::webhook::serve_webhook;
 
 /// Longer than the default `group_interval`, after which Alertmanager sends a group's new alerts.
 const PAGING_TIME: Duration = Duration::from_secs(7 * 60);

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::{PATIENCE, small, start, tool};
+use crate::copying::rdb::connect;
+use crate::copying::rdb::data::{repeat, run};
 use crate::mesh::{Mesh, binary, until};
-use crate::rdb::connect;
-use crate::rdb::data::{repeat, run};
-use crate::webhook::{serve_webhook, start_webhook};
+use crate::support::webhook::{serve_webhook, start_webhook};
 
 /// The events that were posted about the incidents that `is_meant` selects, in order.
 fn events(posted: &Mutex<Vec<Value>>, is_meant: impl Fn(&Value) -> bool) -> Vec<String> {

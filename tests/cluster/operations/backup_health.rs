@@ -7,10 +7,10 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{PATIENCE, small, start, tool, wall_ms};
-use crate::events::ask_json;
+use crate::copying::rdb::connect;
+use crate::copying::rdb::data::{repeat, run};
 use crate::mesh::{Mesh, Plan, binary, until};
-use crate::rdb::connect;
-use crate::rdb::data::{repeat, run};
+use crate::observing::events::ask_json;
 
 fn with_backups(plan: Plan, target: &Path) -> Plan {
     let plan = plan.with("KEYVAL__BACKUP__TARGET", target.to_str().expect("text"));

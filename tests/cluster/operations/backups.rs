@@ -13,10 +13,10 @@ use keyval_tools::backup::scheduled::{self, Cancellation, Job};
 use keyval_types::MeshId;
 use serde_json::{Value, json};
 
-use crate::backup::{fill, keyval};
+use crate::copying::backup::{fill, keyval};
+use crate::copying::object_store::Store;
 use crate::mesh::{Mesh, Plan, binary, until};
-use crate::objects::Store;
-use crate::pinned::{ask, expect};
+use crate::placement::pinned::{ask, expect};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Set in the process in which a test runs itself again, with the environment of its object store.

@@ -8,12 +8,12 @@ use keyval_messages::client::Reply;
 use serde_json::Value;
 
 use super::{PATIENCE, small, start, tool};
-use crate::events::ask_json;
+use crate::clients::programs::process::Program;
+use crate::copying::rdb::connect;
+use crate::copying::rdb::data::run;
 use crate::mesh::{Mesh, until};
-use crate::programs::process::Program;
-use crate::rdb::connect;
-use crate::rdb::data::run;
-use crate::webhook::start_webhook;
+use crate::observing::events::ask_json;
+use crate::support::webhook::start_webhook;
 use keyval_client::Client;
 
 /// Counts to its argument.

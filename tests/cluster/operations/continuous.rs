@@ -18,12 +18,12 @@ use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 
 use super::{PATIENCE, small, start, tool, wall_ms};
-use crate::backup::json;
-use crate::events::ask_json;
+use crate::copying::backup::json;
+use crate::copying::object_store::Store;
+use crate::copying::rdb::connect;
+use crate::copying::rdb::data::run;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::objects::Store;
-use crate::rdb::connect;
-use crate::rdb::data::run;
+use crate::observing::events::ask_json;
 
 const ACCOUNTS: usize = 20;
 const TELLERS: usize = 3;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::client::Reply;
-use crate::events::{ask_json, events};
 use crate::mesh::{Mesh, Plan, binary, until};
+use crate::observing::events::{ask_json, events};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -45,7 +45,7 @@ fn a_killed_commander_is_one_incident_with_its_cause_and_repair_on_every_node() 
     let mut mesh = start(Plan::of(3, 2));
     let commander = mesh.holders(0, "any")[0];
     if mesh.commander(&[0, 1, 2]).0 != commander {
-        crate::upgrade::make_commander(&mesh, commander);
+        crate::upgrades::rolling::make_commander(&mesh, commander);
     }
     let (name, survivor) = (mesh.nodes[commander].name.clone(), mesh.others(commander)[0]);
     mesh.kill(commander);

@@ -10,14 +10,14 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::mirror::{follow, mirror};
-use crate::backup::{fill_with, keyval};
-use crate::collections;
+use crate::commands::collections;
+use crate::copying::backup::{fill_with, keyval};
+use crate::copying::migrate::sources;
+use crate::copying::migrate::tool::Tool;
+use crate::copying::rdb::data::run;
+use crate::copying::rdb::server::{Program, Server};
+use crate::copying::rdb::{TIMEOUT, connect, start_mesh};
 use crate::mesh::{Mesh, binary, until};
-use crate::migrate::sources;
-use crate::migrate::tool::Tool;
-use crate::rdb::data::run;
-use crate::rdb::server::{Program, Server};
-use crate::rdb::{TIMEOUT, connect, start_mesh};
 use crate::values::Noise;
 
 /// So many keys of this size are three times what [`start_cache`] holds.

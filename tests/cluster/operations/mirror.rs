@@ -11,14 +11,15 @@ use keyval_messages::client::Reply;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use crate::commands::collections;
+use crate::copying::migrate::tool::Tool;
+use crate::copying::migrate::workload::{COMMON, STANDALONE};
+use crate::copying::rdb::contents::{assert_same, contents};
+use crate::copying::rdb::data::{repeat, run};
+use crate::copying::rdb::server::{Program, Server};
+use crate::copying::rdb::{TIMEOUT, connect};
 use crate::mesh::{Mesh, Plan, binary, until};
-use crate::migrate::tool::Tool;
-use crate::migrate::workload::{COMMON, STANDALONE};
-use crate::rdb::contents::{assert_same, contents};
-use crate::rdb::data::{repeat, run};
-use crate::rdb::server::{Program, Server};
-use crate::rdb::{TIMEOUT, connect};
-use crate::{collections, number_from_environment};
+use crate::number_from_environment;
 
 /// Writes to the collections that [`fill`] has made large, in the form of [`COMMON`].
 const LARGE: &str = "

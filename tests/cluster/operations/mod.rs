@@ -10,6 +10,7 @@ mod incidents;
 mod lost_keys;
 mod mirror;
 mod online_settings;
+pub mod orders;
 mod recipes;
 mod scheduled_backups;
 mod secret_rotation;

@@ -9,7 +9,7 @@ use rand::RngCore;
 
 use self::site::{DELETION, DEPLOYMENT, FLUSH, LOST_MESH, Site, load_library, recipe, undo_command};
 use super::{small, wall_ms};
-use crate::rdb::data::{expire_fields, repeat, write_every_type};
+use crate::copying::rdb::data::{expire_fields, repeat, write_every_type};
 
 const SHOP: &str = "SET order:1 paid\nHSET order:2 total 7000\nRPUSH jobs a b\nSELECT 2\nSADD tags a\nSELECT 0
     FT.CREATE orders PREFIX 1 order: SCHEMA total NUMERIC";
@@ -113,7 +113,7 @@ fn an_exact_restore_that_cannot_succeed_changes_nothing() {
     for number in 0..60 {
         let mut value = vec![0; 100_000];
         rand::thread_rng().fill_bytes(&mut value);
-        crate::rdb::contents::call(client, &[b"SET", format!("key:{number}").as_bytes(), &value]);
+        crate::copying::rdb::contents::call(client, &[b"SET", format!("key:{number}").as_bytes(), &value]);
     }
     site.run("RPUSH jobs a");
     site.expect(0, "keyval ctl backup manual");

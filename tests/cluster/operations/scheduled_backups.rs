@@ -9,11 +9,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::backup::{fill, keyval};
 use crate::client::{Client, Reply};
+use crate::copying::backup::{fill, keyval};
 use crate::mesh::{Mesh, Plan, binary, until};
 use crate::number_from_environment;
-use crate::shift::{Bell, Shift};
+use crate::support::background_threads::{BackgroundThreads, Bell};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -247,7 +247,7 @@ fn a_million_keys_are_backed_up_under_load_although_the_commander_is_killed_duri
         let survivors = mesh.others(runner);
         let observer = &mut connect(&mesh, survivors[0]);
         thread::scope(|scope| {
-            let (_shift, bell) = Shift::begin();
+            let (_shift, bell) = BackgroundThreads::begin();
             for writer in 0..WRITERS {
                 let (client, bell) = (connect(&mesh, survivors[writer % 2]), bell.clone());
                 scope.spawn(move || write_in_order(client, writer, &bell));

@@ -33,7 +33,7 @@ const NEXT_ACCEPTED: &str = "secret-next-accepted";
 const PREVIOUS_UNUSED: &str = "secret-previous-unused";
 
 fn empty_mesh() -> Mesh {
-    Mesh::without_nodes(crate::pinned::plan(3, 2))
+    Mesh::without_nodes(crate::placement::pinned::plan(3, 2))
 }
 
 fn connect(mesh: &Mesh, node: usize) -> Option<Client> {

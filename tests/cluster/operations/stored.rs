@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::backup::keyval;
-use crate::fixture::unpack;
+use crate::copying::backup::keyval;
+use crate::copying::migrate::tool::Tool;
 use crate::mesh::{Mesh, until};
-use crate::migrate::tool::Tool;
-use crate::pinned::{self, ask, connect, expect};
+use crate::placement::pinned::{self, ask, connect, expect};
+use crate::upgrades::fixture::unpack;
 
 pub const FIXTURES: [&str; 5] =
     ["operations-9", "0.3.0-operations", "0.4.0-operations", "0.5.0-operations", "0.6.0-operations"];

@@ -8,12 +8,12 @@ use rustix::process::Signal;
 
 use super::mirror::{follow, mirror};
 use super::{PATIENCE, small, start, tool};
-use crate::events::ask_json;
+use crate::copying::rdb::connect;
+use crate::copying::rdb::contents::{assert_same, contents};
+use crate::copying::rdb::data::{repeat, run, write_every_type};
+use crate::copying::rdb::server::{Program, Server};
 use crate::mesh::until;
-use crate::rdb::connect;
-use crate::rdb::contents::{assert_same, contents};
-use crate::rdb::data::{repeat, run, write_every_type};
-use crate::rdb::server::{Program, Server};
+use crate::observing::events::ask_json;
 use crate::values::Noise;
 
 fn until_exists(at: &str, key: &str) {

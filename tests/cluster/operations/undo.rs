@@ -14,12 +14,12 @@ use keyval_messages::client::Reply;
 use serde_json::Value;
 
 use super::{PATIENCE, small, start, tool};
-use crate::events::history;
+use crate::copying::rdb::connect;
+use crate::copying::rdb::contents::{assert_same, contents};
+use crate::copying::rdb::data::{repeat, run};
 use crate::mesh::{Mesh, Plan, binary, until};
-use crate::rdb::connect;
-use crate::rdb::contents::{assert_same, contents};
-use crate::rdb::data::{repeat, run};
-use crate::shards::{until_packed, until_settled};
+use crate::observing::events::history;
+use crate::placement::shards::{until_packed, until_settled};
 use crate::values::Noise;
 
 const ONE_OF_EACH_TYPE: [&str; 8] = [

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::certificates::Authority;
 use super::*;
-use crate::programs::process::{Process, Program};
+use crate::clients::programs::process::{Process, Program};
 
 /// The number of counters that each program increments in turn.
 const KEYS: usize = 20;

@@ -8,7 +8,7 @@ use rcgen::date_time_ymd;
 
 use super::certificates::{Authority, YEAR_2101};
 use super::*;
-use crate::shift::{Bell, Shift};
+use crate::support::background_threads::{BackgroundThreads, Bell};
 
 const NODES: [usize; 3] = [0, 1, 2];
 
@@ -99,7 +99,7 @@ fn a_mesh_under_load_moves_to_tls_and_rotates_its_certificate() {
         mesh.add(0);
     }
     thread::scope(|scope| {
-        let (_shift, bell) = Shift::begin();
+        let (_shift, bell) = BackgroundThreads::begin();
         for node in NODES {
             let (address, bell, load) = (mesh.nodes[node].client.clone(), bell.clone(), &load);
             scope.spawn(move || load.write_until_stopped(node, &address, &bell));

@@ -8,6 +8,7 @@ mod migration;
 mod peer_key;
 mod secrets;
 mod tools;
+pub mod users;
 
 use std::fs;
 use std::process::{Command, Output};

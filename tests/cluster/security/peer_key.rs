@@ -10,7 +10,7 @@ use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 use keyval_wire::handshake::{Caller, LocalState, key_of_password};
 
 use super::*;
-use crate::upgrade::builds;
+use crate::upgrades::rolling::builds;
 
 const PLAIN: Access = Access(None);
 

@@ -1,4 +1,4 @@
-// BullMQ's roles in the failover test, which tests/cluster/programs/failover.rs describes.
+// BullMQ's roles in the failover test, which tests/cluster/clients/programs/failover.rs describes.
 
 const { appendFileSync } = require("node:fs");
 const { createInterface } = require("node:readline");

@@ -1,4 +1,4 @@
-// Increments counters through ioredis or node-redis. tests/cluster/programs/client_errors.rs describes the output.
+// Increments counters through ioredis or node-redis. tests/cluster/clients/programs/client_errors.rs describes the output.
 
 const { setTimeout: sleep } = require("node:timers/promises");
 const Redis = require("ioredis");

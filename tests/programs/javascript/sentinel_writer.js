@@ -1,4 +1,4 @@
-// Writes through the Sentinel client of ioredis or node-redis. tests/cluster/programs/sentinel.rs describes the interface.
+// Writes through the Sentinel client of ioredis or node-redis. tests/cluster/clients/programs/sentinel.rs describes the interface.
 
 const { setTimeout: sleep } = require("node:timers/promises");
 const Redis = require("ioredis");

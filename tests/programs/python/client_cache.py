@@ -1,4 +1,4 @@
-"""Reads keys through redis-py's client-side cache. tests/cluster/programs/client_cache.rs describes the interface."""
+"""Reads keys through redis-py's client-side cache. tests/cluster/clients/programs/client_cache.rs describes the interface."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""Increments counters through redis-py. tests/cluster/programs/client_errors.rs describes the output."""
+"""Increments counters through redis-py. tests/cluster/clients/programs/client_errors.rs describes the output."""
 
 import itertools
 import os

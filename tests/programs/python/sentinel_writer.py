@@ -1,4 +1,4 @@
-"""Writes through redis-py's Sentinel client. tests/cluster/programs/sentinel.rs describes the interface."""
+"""Writes through redis-py's Sentinel client. tests/cluster/clients/programs/sentinel.rs describes the interface."""
 
 import itertools
 import os

@@ -24,7 +24,7 @@ def record_done(number):
 
 
 def run_role(worker_command, enqueue, held):
-    """Runs the role that the first argument names. tests/cluster/programs/failover.rs describes the roles."""
+    """Runs the role that the first argument names. tests/cluster/clients/programs/failover.rs describes the roles."""
     role = sys.argv[1]
     if role == "work":
         os.execvp(worker_command[0], worker_command)

@@ -1,4 +1,4 @@
-# Sidekiq's roles `work` and `enqueue`, which tests/cluster/programs/failover.rs describes. Sidekiq reads REDIS_URL itself.
+# Sidekiq's roles `work` and `enqueue`, which tests/cluster/clients/programs/failover.rs describes. Sidekiq reads REDIS_URL itself.
 
 require "sidekiq"
 

@@ -35,7 +35,6 @@ impl Host {
         self.folder.path().join(name)
     }
 
-    /// Has no effect in a release build.
     pub fn set_lead(&self, seconds: u64) {
         set_lead(self.path("lead"), seconds);
     }
@@ -82,7 +81,11 @@ impl Host {
 
 fn set_lead(path: PathBuf, seconds: u64) {
     let file = File::options().create(true).truncate(false).write(true).open(path).expect("a file");
-    // Another binary may be a release build, whose clock cannot be set.
-    let can_run_fast = CAN_RUN_FAST && std::env::var_os("KEYVAL_BINARY").is_none();
-    file.set_len(if can_run_fast { seconds } else { 0 }).expect("it is resized");
+    assert!(seconds == 0 || can_set_clock(), "this binary's clock cannot be set");
+    file.set_len(seconds).expect("it is resized");
+}
+
+/// A release build's clock cannot be set, and another binary may be one.
+pub fn can_set_clock() -> bool {
+    CAN_RUN_FAST && std::env::var_os("KEYVAL_BINARY").is_none()
 }

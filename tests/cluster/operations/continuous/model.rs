@@ -17,7 +17,7 @@ use std::time::Instant;
 use keyval_client::command;
 use rand::seq::{IteratorRandom, SliceRandom};
 
-use super::host::Host;
+use super::host::{Host, can_set_clock};
 use super::*;
 
 const DATABASES: [u8; 2] = [0, 2];
@@ -265,7 +265,7 @@ impl Episode {
 /// Returns the exit codes of the random runs. None stands for a kill.
 fn run_episode(seed: u64) -> Vec<Option<i32>> {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let is_fast = random.gen_bool(0.5);
+    let is_fast = random.gen_bool(0.5) && can_set_clock();
     let plan = small(if random.gen_bool(0.2) { 3 } else { 1 });
     let host = Host::start(plan, if random.gen_bool(0.5) { "3s" } else { "@yearly" }, if is_fast { 600 } else { 0 });
     let mut application = Application {
@@ -335,6 +335,9 @@ fn run_episode(seed: u64) -> Vec<Option<i32>> {
 
 fn run_episodes(seeds: Range<u64>) {
     const THREADS: usize = 4;
+    if !can_set_clock() {
+        eprintln!("skipped: the faults of the clock, which can be set only in this tree's debug build");
+    }
     let next = AtomicU64::new(seeds.start);
     let counts: Mutex<BTreeMap<Option<i32>, usize>> = Mutex::default();
     let work = || {

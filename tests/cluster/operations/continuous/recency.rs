@@ -1,6 +1,6 @@
 //! A restore does not take old data for new, although the log has moved or the clock was wrong.
 
-use super::host::Host;
+use super::host::{Host, can_set_clock};
 use super::*;
 
 #[test]
@@ -27,6 +27,9 @@ fn a_directory_that_the_log_has_left_is_refused() {
 
 #[test]
 fn backups_and_the_log_go_on_when_a_fast_clock_is_corrected() {
+    if !can_set_clock() {
+        return eprintln!("skipped: the clock can be set only in this tree's debug build");
+    }
     let host = Host::start(small(1), "1s", 600);
     let client = &mut connect(host.at());
     let backed_up = || -> Vec<u64> {

@@ -12,10 +12,10 @@ use keyval_messages::client::Reply;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::copying::rdb::contents::{Contents, contents_of};
+use crate::copying::rdb::data::run;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::operations::{PATIENCE, wall_ms};
-use crate::rdb::contents::{Contents, contents_of};
-use crate::rdb::data::run;
 use crate::security::certificates::{Authority, Identity};
 
 const MANUAL: &str = include_str!("../../../../docs/backups.md");

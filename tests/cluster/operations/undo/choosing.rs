@@ -3,11 +3,11 @@
 use serde_json::Value;
 
 use super::{ask, restore, start_packed};
+use crate::copying::rdb::connect;
+use crate::copying::rdb::contents::{assert_same, contents};
+use crate::copying::rdb::data::{repeat, run};
 use crate::operations::{small, start, tool};
-use crate::rdb::connect;
-use crate::rdb::contents::{assert_same, contents};
-use crate::rdb::data::{repeat, run};
-use crate::shards::until_packed;
+use crate::placement::shards::until_packed;
 
 /// The number, database and count of each flush.
 fn rows(json: &Value) -> Vec<[u64; 3]> {

@@ -9,10 +9,10 @@ use keyval_messages::client::Reply;
 use serde_json::{Value, json};
 
 use super::{ask, fill, restore, start_packed};
+use crate::copying::rdb::connect;
+use crate::copying::rdb::data::{repeat, run};
 use crate::mesh::until;
 use crate::operations::{PATIENCE, small, start, tool};
-use crate::rdb::connect;
-use crate::rdb::data::{repeat, run};
 
 #[test]
 fn keys_that_exist_again_are_named_and_can_be_merged_or_renamed() {

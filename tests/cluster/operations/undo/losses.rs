@@ -3,12 +3,12 @@
 use std::fs;
 
 use super::{ask, restore, start_packed};
-use crate::events::history;
+use crate::copying::rdb::connect;
+use crate::copying::rdb::data::{repeat, run};
 use crate::mesh::{Mesh, Plan, until};
+use crate::observing::events::history;
 use crate::operations::{PATIENCE, small, start, tool, wall_ms};
-use crate::rdb::connect;
-use crate::rdb::data::{repeat, run};
-use crate::shards::until_settled;
+use crate::placement::shards::until_settled;
 use crate::values::Noise;
 
 fn until_event(mesh: &Mesh, text: &str) {

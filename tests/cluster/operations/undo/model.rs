@@ -9,10 +9,10 @@ use rand_chacha::ChaCha8Rng;
 
 use super::losses::next_millisecond;
 use super::{ask, restore, start_packed};
+use crate::copying::rdb::connect;
+use crate::copying::rdb::data::run;
 use crate::mesh::Mesh;
 use crate::operations::tool;
-use crate::rdb::connect;
-use crate::rdb::data::run;
 
 const EPISODES: usize = 12;
 const DATABASES: [u8; 2] = [0, 2];

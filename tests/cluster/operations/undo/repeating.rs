@@ -5,11 +5,11 @@ use std::thread;
 use std::time::Duration;
 
 use super::{ask, fill, restore, start_packed};
+use crate::copying::rdb::connect;
+use crate::copying::rdb::contents::{assert_same, contents};
+use crate::copying::rdb::data::{repeat, run};
 use crate::mesh::{binary, until, until_every};
 use crate::operations::{PATIENCE, small, start, tool};
-use crate::rdb::connect;
-use crate::rdb::contents::{assert_same, contents};
-use crate::rdb::data::{repeat, run};
 use crate::values::Noise;
 
 fn old_keys() -> String {

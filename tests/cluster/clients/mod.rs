@@ -1,0 +1,4 @@
+//! Real client libraries and programs.
+
+pub mod compatibility;
+pub mod programs;

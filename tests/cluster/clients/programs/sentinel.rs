@@ -1,0 +1,81 @@
+//! Real Sentinel clients keep writing when their primary, which is also their first sentinel, is killed.
+//!
+//! A writer takes the service name, the protocol version and the library as arguments, and `SENTINELS` and `PASSWORD` from the
+//! environment. It sends no password to the sentinels. It sets new keys to their own names, and prints each acknowledged one.
+
+use super::PATIENCE;
+use super::process::{Process, Program};
+use crate::client::Client;
+use crate::connections::sentinel::{agreed_primary, open_discovery_mesh, start};
+use crate::mesh::{Mesh, until};
+use crate::placement::pinned::{ask, plan};
+
+const WRITES: usize = 50;
+const PYTHON: &str = "python/sentinel_writer.py";
+const JAVASCRIPT: &str = "javascript/sentinel_writer.js";
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn redis_py_loses_no_write_when_its_primary_is_killed() {
+    assert_survives(PYTHON, &["mymaster", "redis-py"], "");
+}
+
+#[test]
+fn redis_py_finds_a_mesh_with_a_password_through_open_discovery() {
+    assert_survives(PYTHON, &["orders", "redis-py"], "secret");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn ioredis_loses_no_write_when_its_primary_is_killed() {
+    assert_survives(JAVASCRIPT, &["any-name", "ioredis"], "");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn ioredis_finds_a_mesh_with_a_password_through_open_discovery() {
+    assert_survives(JAVASCRIPT, &["any-name", "ioredis"], "secret");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn node_redis_finds_a_mesh_with_a_password_through_open_discovery() {
+    assert_survives(JAVASCRIPT, &["any-name", "node-redis"], "secret");
+}
+
+fn assert_survives(file: &str, [service, library]: &[&str; 2], password: &str) {
+    let Some(program) = Program::find(file) else { return };
+    let mesh = if password.is_empty() {
+        start(plan(3, 2).with_spread("always"))
+    } else {
+        open_discovery_mesh(&format!(">{password}"))
+    };
+    let primary = agreed_primary(&mesh, &[0, 1, 2]);
+    let order = [primary].into_iter().chain(mesh.others(primary));
+    let sentinels = order.map(|node| mesh.nodes[node].client.as_str()).collect::<Vec<_>>().join(",");
+    let environment = [("SENTINELS", sentinels.as_str()), ("PASSWORD", password)];
+    let mut writers = ["2", "3"].map(|resp| program.start(&[service, resp, library], &environment, mesh.folder()));
+
+    writers.iter_mut().for_each(await_more_writes);
+    mesh.kill(primary);
+    writers.iter_mut().for_each(await_more_writes);
+
+    let survivor = agreed_primary(&mesh, &mesh.others(primary));
+    writers.iter().for_each(|writer| assert_stored(&mesh, survivor, password, &writer.output()));
+}
+
+fn await_more_writes(writer: &mut Process) {
+    let wanted = writer.output().len() + WRITES;
+    until("more writes are acknowledged", PATIENCE, || {
+        assert_eq!(writer.exit_status(), None, "the writer has exited");
+        writer.output().len() >= wanted
+    });
+}
+
+fn assert_stored(mesh: &Mesh, node: usize, password: &str, keys: &[String]) {
+    let mut client = Client::connect(&mesh.nodes[node].client, PATIENCE).expect("a connection");
+    if !password.is_empty() {
+        assert_eq!(ask(&mut client, &format!("AUTH {password}")), "OK");
+    }
+    keys.iter().for_each(|key| assert_eq!(ask(&mut client, &format!("GET {key}")), *key));
+}

@@ -1,0 +1,8 @@
+//! What a mesh tells its operators: events, logs, statistics, metrics and the console.
+
+pub mod console;
+pub mod events;
+pub mod logs;
+pub mod monitoring;
+pub mod reports;
+pub mod statistics;
