@@ -5,5 +5,6 @@ mod allocator_build;
 mod docs;
 mod exports;
 mod harness;
+mod mutable_state;
 mod released_paths;
 mod tidy;
