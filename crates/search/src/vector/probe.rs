@@ -3,7 +3,7 @@
 use fearless_simd::prelude::*;
 use fearless_simd::{i8x32, i16x16, i32x8};
 
-use super::{Metric, VectorType, dot};
+use super::{Metric, VectorType, dot, sum_pairs};
 
 /// A lesser `EF_RUNTIME` counts as this one.
 const DEFAULT_EF_RUNTIME: u64 = 10;
@@ -52,11 +52,10 @@ fn difference(point: &[f64], centre: &[f64]) -> Vec<f64> {
 /// Rounds the difference of a [`scaled`] vector from a centre to bytes, if the two are close.
 pub(super) fn quantize_near(point: &[f64], centre: &[f64]) -> Option<(Vec<i16>, Rounding)> {
     let length = dot(point, point).sqrt();
-    let difference = difference(point, centre);
-    if centre.is_empty() || dot(&difference, &difference).sqrt() >= CLOSENESS * length {
+    if centre.is_empty() || sum_pairs(point, centre, |a, b| (a - b) * (a - b)).sqrt() >= CLOSENESS * length {
         return None;
     }
-    let (codes, rounding) = quantize(&difference, Metric::L2, i8::MAX.into());
+    let (codes, rounding) = quantize(&difference(point, centre), Metric::L2, i8::MAX.into());
     Some((codes, Rounding { length, ..rounding }))
 }
 

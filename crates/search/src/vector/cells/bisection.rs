@@ -3,6 +3,8 @@
 use super::rotation::{add_to, dot};
 
 const ROUNDS: usize = 4;
+/// All rounds but the last only find a direction, for which about so many rows are enough.
+const SAMPLED_ROWS: usize = 96;
 
 /// Each round passes over the rows twice. The first pass projects them on the line through the two
 /// centres, and the second takes the means on both sides of the median as the new centres.
@@ -39,9 +41,10 @@ impl Bisection {
     /// Reads one of the cell's rows, of which there are at least two. Returns the centres at the end.
     pub fn step(&mut self, rows: usize, point_of: impl FnOnce(usize) -> Vec<f32>) -> Option<[Vec<f32>; 2]> {
         let Some(summed) = &mut self.summed else {
-            let row = self.projections.len();
+            let stride = if self.round + 1 == ROUNDS { 1 } else { (rows / SAMPLED_ROWS).max(1) };
+            let row = self.projections.last().map_or(0, |(_, last)| last + stride);
             self.projections.push((dot(&point_of(row.min(rows - 1)), &self.direction), row));
-            if row + 1 >= rows {
+            if row + stride >= rows {
                 let middle = self.projections.len() / 2;
                 self.projections.select_nth_unstable_by(middle, |left, right| left.0.total_cmp(&right.0));
                 self.summed = Some(0);

@@ -11,6 +11,9 @@ const DEVIATIONS: f32 = 1.0;
 /// The signs cannot tell the centres of many identical vectors apart, and any of those will do.
 const MAX_MEASURED: usize = 64;
 
+/// The rows of a closed cell move to so many cells around it.
+const NEIGHBOURS: usize = 3 * GROUP_ROWS;
+
 /// The centres of the open cells, in pages of consecutive numbers.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
@@ -26,7 +29,30 @@ struct Page {
     cells: Vec<u32>,
 }
 
+impl Page {
+    fn new(cells: &[Cell], numbers: Vec<u32>, dimensions: usize, budget: &mut Budget) -> Self {
+        let centres = || numbers.iter().map(|number| &cells[*number as usize].rows.centre);
+        let mut mean = vec![0.0; dimensions];
+        centres().for_each(|centre| add_to(&mut mean, centre, 1.0 / numbers.len() as f32));
+        budget.spend(2 * numbers.len() * dimensions);
+        let mut rows = SignRows::new(mean);
+        centres().for_each(|centre| _ = rows.push(centre, 0.0, Measure::SquaredDistance));
+        Self { rows, cells: numbers }
+    }
+}
+
 impl Directory {
+    /// A directory of the open cells that are nearest to one cell. It is valid until a cell opens or closes.
+    pub fn around(&self, cells: &[Cell], middle: u32, budget: &mut Budget) -> Self {
+        let centre = &cells[middle as usize].rows.centre;
+        let mut bounds = self.bounds(cells, centre, budget);
+        budget.spend(30 * bounds.len());
+        bounds.sort_by(|left, right| left.1.total_cmp(&right.1));
+        let numbers = bounds.iter().take(NEIGHBOURS).map(|(number, _)| *number).collect();
+        let page = Page::new(cells, numbers, centre.len(), budget);
+        Self { bytes: page.rows.size(), pages: vec![page] }
+    }
+
     /// Bytes on the heap.
     pub fn size(&self) -> usize {
         self.bytes
@@ -37,24 +63,18 @@ impl Directory {
         let position = changed as usize / GROUP_ROWS;
         let numbers = (position * GROUP_ROWS..cells.len()).take(GROUP_ROWS);
         let open: Vec<u32> = numbers.filter(|number| cells[*number].is_open).map(|number| number as u32).collect();
-        let centres = || open.iter().map(|number| &cells[*number as usize].rows.centre);
-        let mut mean = vec![0.0; cells[changed as usize].rows.centre.len()];
-        centres().for_each(|centre| add_to(&mut mean, centre, 1.0 / open.len() as f32));
-        budget.spend(2 * open.len() * mean.len());
-        let mut rows = SignRows::new(mean);
-        centres().for_each(|centre| _ = rows.push(centre, 0.0, Measure::SquaredDistance));
-
+        let page = Page::new(cells, open, cells[changed as usize].rows.centre.len(), budget);
         if self.pages.len() <= position {
             self.pages.resize_with(position + 1, Page::default);
         }
-        self.bytes = self.bytes + rows.size() - self.pages[position].rows.size();
-        self.pages[position] = Page { rows, cells: open };
+        self.bytes = self.bytes + page.rows.size() - self.pages[position].rows.size();
+        self.pages[position] = page;
     }
 
-    /// The open cell that is nearest to a point, most likely, and its [`Cell::remoteness`].
-    pub fn nearest(&self, cells: &[Cell], point: &[f32], budget: &mut Budget) -> (u32, f32) {
+    /// Each open cell, with a [`Cell::remoteness`] from a point that it is unlikely to be below.
+    fn bounds(&self, cells: &[Cell], point: &[f32], budget: &mut Budget) -> Vec<(u32, f32)> {
         let tables = Tables::new(point);
-        let mut bounds = Vec::with_capacity(cells.len());
+        let mut bounds = Vec::with_capacity(self.pages.iter().map(|page| page.cells.len()).sum());
         for page in self.pages.iter().filter(|page| !page.cells.is_empty()) {
             let square = squared_distance(point, &page.rows.centre);
             let view = View { tables: &tables, centre: square, length: square.sqrt(), deviations: DEVIATIONS };
@@ -64,6 +84,12 @@ impl Directory {
             });
             budget.spend(page.rows.scan_work() + point.len() / 4);
         }
+        bounds
+    }
+
+    /// The open cell that is nearest to a point, most likely, and its [`Cell::remoteness`].
+    pub fn nearest(&self, cells: &[Cell], point: &[f32], budget: &mut Budget) -> (u32, f32) {
+        let mut bounds = self.bounds(cells, point, budget);
         let likeliest = bounds.iter().reduce(|best, next| if next.1 < best.1 { next } else { best });
         let (likeliest, _) = *likeliest.expect("a cell is open");
         let mut nearest = (likeliest, cells[likeliest as usize].remoteness(point));

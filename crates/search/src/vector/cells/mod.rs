@@ -4,7 +4,7 @@
 //! A cell has a centre, and a row of [`signs`] for each of a few hundred vectors. A new vector
 //! joins the cell with the nearest centre. Nothing is trained in advance: a cell that has grown too
 //! large is *split*, by finding two centres for its rows, and one that has shrunk is *dissolved*.
-//! Either way the cell closes, and its rows move one by one to the open cells that are nearest.
+//! Either way the cell closes, and its rows move one by one to the nearest of the cells around it.
 //!
 //! Each write does a few steps of that work, several times as many as it causes on average.
 //!
@@ -88,8 +88,10 @@ struct Cell {
     is_open: bool,
     /// The value of [`Cells::openings`] that its opening gave.
     opening: u64,
-    /// The greatest distance from the centre that a row has had.
-    radius: f32,
+    /// How many rows have ever joined it.
+    arrivals: u64,
+    /// The sum of the fourth powers of their distances from the centre.
+    fourth_powers: f64,
     /// For the cosine, the length of the centre. Otherwise 1.
     length: f32,
 }
@@ -106,6 +108,11 @@ impl Cell {
         (squared_distance - (1.0 - self.length).powi(2)) / self.length
     }
 
+    /// A mean distance of the rows from the centre, in which the far ones weigh most.
+    fn radius(&self) -> f32 {
+        (self.fourth_powers / self.arrivals.max(1) as f64).sqrt().sqrt() as f32
+    }
+
     fn size(&self) -> usize {
         self.rows.size() + self.addresses.capacity() * size_of::<Address>()
     }
@@ -115,12 +122,18 @@ impl Cell {
 #[derive(Debug)]
 enum Task {
     Bisecting(u32, Bisection),
-    /// The cell is closed. In a split, each of `halves` takes up to `room` rows.
-    Emptying {
-        cell: u32,
-        halves: Option<[u32; 2]>,
-        room: usize,
-    },
+    Emptying(Emptying),
+}
+
+/// A closed cell whose rows are moving out.
+#[derive(Debug)]
+struct Emptying {
+    cell: u32,
+    /// In a split, each of them takes up to `room` rows.
+    halves: Option<[u32; 2]>,
+    room: usize,
+    /// The cells that the rows may move to, besides the halves.
+    neighbours: Directory,
 }
 
 #[derive(Debug)]
@@ -208,9 +221,8 @@ impl Cells {
         for _ in 0..STEPS_PER_WRITE {
             self.task = match self.task.take() {
                 Some(Task::Bisecting(cell, bisection)) => self.bisect(columns, cell, bisection, budget),
-                Some(Task::Emptying { cell, halves, room }) => {
-                    let has_moved = self.move_last_row(columns, cell, halves, room, budget);
-                    has_moved.then_some(Task::Emptying { cell, halves, room })
+                Some(Task::Emptying(task)) => {
+                    self.move_last_row(columns, &task, budget).then_some(Task::Emptying(task))
                 }
                 None => match self.irregular.pop_first() {
                     Some(cell) => self.begin_task(columns, cell, budget),
@@ -233,8 +245,7 @@ impl Cells {
         if is_only_cell || !self.is_too_small(cell) {
             return None;
         }
-        self.close(cell, budget);
-        Some(Task::Emptying { cell, halves: None, room: 0 })
+        Some(self.close(cell, None, budget))
     }
 
     fn bisect(
@@ -252,22 +263,15 @@ impl Cells {
             budget.spend(100 + self.origin.len());
             if let Some(centres) = bisection.step(rows, |row| self.decode(columns, cell, row).0) {
                 let halves = centres.map(|centre| self.open(centre, budget));
-                self.close(cell, budget);
-                return Some(Task::Emptying { cell, halves: Some(halves), room: 3 * rows / 4 });
+                return Some(self.close(cell, Some(halves), budget));
             }
         }
         Some(Task::Bisecting(cell, bisection))
     }
 
     /// Returns false, and frees the closed cell, if it has no row left.
-    fn move_last_row(
-        &mut self,
-        columns: &mut impl Columns,
-        cell: u32,
-        halves: Option<[u32; 2]>,
-        room: usize,
-        budget: &mut Budget,
-    ) -> bool {
+    fn move_last_row(&mut self, columns: &mut impl Columns, task: &Emptying, budget: &mut Budget) -> bool {
+        let &Emptying { cell, halves, room, ref neighbours } = task;
         let Some(&address) = self.cells[cell as usize].addresses.last() else {
             self.cell_bytes -= std::mem::take(&mut self.cells[cell as usize]).size();
             self.unused.push(cell);
@@ -280,7 +284,7 @@ impl Cells {
         let (point, error) = self.decode(columns, cell, row);
         let point = rotated(point);
         budget.spend(8 * point.len());
-        let (mut target, remoteness) = self.directory.nearest(&self.cells, &point, budget);
+        let (mut target, remoteness) = neighbours.nearest(&self.cells, &point, budget);
         if let Some(halves) = halves {
             let [first, second] = halves.map(|half| (half, self.cells[half as usize].remoteness(&point)));
             let (near, far) = if first.1 <= second.1 { (first, second) } else { (second, first) };
@@ -314,16 +318,21 @@ impl Cells {
         number
     }
 
-    fn close(&mut self, cell: u32, budget: &mut Budget) {
+    /// Returns the task that empties the cell.
+    fn close(&mut self, cell: u32, halves: Option<[u32; 2]>, budget: &mut Budget) -> Task {
         self.cells[cell as usize].is_open = false;
         self.directory.update(&self.cells, cell, budget);
+        let neighbours = self.directory.around(&self.cells, cell, budget);
+        Task::Emptying(Emptying { cell, halves, room: 3 * self.len(cell) / 4, neighbours })
     }
 
     fn push(&mut self, number: u32, address: Address, point: &[f32], error: f32) -> Place {
         let measure = self.measure();
         let cell = &mut self.cells[number as usize];
         self.cell_bytes -= cell.size();
-        cell.radius = cell.radius.max(cell.rows.push(point, error, measure));
+        let square = f64::from(cell.rows.push(point, error, measure)).powi(2);
+        cell.fourth_powers += square * square;
+        cell.arrivals += 1;
         let row = cell.addresses.len();
         cell.addresses.reserve_exact(GROUP_ROWS - row % GROUP_ROWS);
         cell.addresses.push(address);

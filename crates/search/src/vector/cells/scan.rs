@@ -13,13 +13,15 @@ use crate::vector::{Metric, Probe};
 /// At the default `EF_RUNTIME`, a scan reads this many times the rows that it had read when its
 /// result last improved. Vectors without clusters keep improving it, and are all read.
 const PATIENCE: f64 = 2.5;
+/// The best rows by the inner product lie in more cells, so the last improvement comes later anyway.
+const INNER_PRODUCT_PATIENCE: f64 = 2.1;
 /// It then reads this many times the square root of all rows more. Most misses are those of scans
 /// that stop early, and these rows add little to the long ones.
 const LEAST_ROWS: f64 = 64.0;
 /// A row is left out if its estimate is so many standard deviations beyond the limit.
 const DEVIATIONS: f64 = 2.5;
 /// For the inner product: by how many standard deviations a cell's best row may exceed its centre.
-const BEST_ROW_DEVIATIONS: f32 = 2.0;
+const BEST_ROW_DEVIATIONS: f32 = 3.0;
 
 /// Candidates up to this share of the rows are cheaper to look at one by one.
 const WALKED_SHARE: f64 = 1.0 / 32.0;
@@ -101,6 +103,7 @@ impl CellScan {
             }
         };
         budget.spend(12 * point.len());
+        let patience = if cells.metric == Metric::InnerProduct { INNER_PRODUCT_PATIENCE } else { PATIENCE };
         Some(Self {
             tables: Tables::new(&point),
             point,
@@ -111,7 +114,7 @@ impl CellScan {
             queueing: None,
             rows_at_start: cells.rows,
             least_rows: LEAST_ROWS * effort * (cells.rows as f64 / share).sqrt(),
-            patience: PATIENCE * effort.sqrt(),
+            patience: patience * effort.sqrt(),
             deviations: (DEVIATIONS + effort.log2() / 2.0) as f32,
             scanned_rows: 0,
             rows_at_improvement: 0,
@@ -187,7 +190,7 @@ impl CellScan {
         if metric != Metric::InnerProduct {
             return -cell.remoteness(&self.point);
         }
-        let deviation = length * cell.radius / (self.point.len() as f32).sqrt();
+        let deviation = length * cell.radius() / (self.point.len() as f32).sqrt();
         dot(&self.point, &cell.rows.centre) + BEST_ROW_DEVIATIONS * deviation
     }
 }
