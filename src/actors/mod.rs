@@ -1,5 +1,5 @@
 //! The actors of a node. They own its sockets, files, threads and timers, and leave every protocol decision to the
-//! state machines in `machines`.
+//! state machines in `keyval_control`, `keyval_routing` and `keyval_store`.
 //!
 //! ```text
 //! Supervisor                     main thread      supervisor/

@@ -1,6 +1,6 @@
 //! Raft's messages, log entries and durable state.
 //!
-//! These are keyval's own types. The Raft library's types stay inside `machines::election`, so that the wire and disk formats do not
+//! These are keyval's own types. The Raft library's types stay inside `keyval_control::election`, so that the wire and disk formats do not
 //! depend on it.
 
 use std::fmt;

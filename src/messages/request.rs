@@ -170,7 +170,7 @@ pub enum RangeOperation {
         /// The sender's version of the key groups.
         groups: u64,
     },
-    /// A shard's part of a search, as the machines' `search::ShardRequest` in CBOR.
+    /// A shard's part of a search, as the store's `search::ShardRequest` in CBOR.
     Search(Bytes),
     /// A [`LogRequest`](crate::shard_log::LogRequest) for the range's shard, in CBOR.
     Log(Bytes),

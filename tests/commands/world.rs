@@ -7,7 +7,7 @@ use bytes::Bytes;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_dispatch::connection::run;
-use keyval_dispatch::key_walk::{KeyWalk, WalkStep};
+use keyval_dispatch::key_walk::{KeyWalk, Step};
 use keyval_dispatch::statistics::CommandStats;
 use keyval_dispatch::view::{ClientInfo, ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
 use keyval_dispatch::{Plan, Reach, admit, errors, plan};
@@ -158,10 +158,10 @@ impl World {
         let mut step = walk.begin(1);
         loop {
             step = match step {
-                WalkStep::Send(requests) => {
+                Step::Send(requests) => {
                     walk.advance(requests.iter().map(|request| self.execute_request(request)).collect())
                 }
-                WalkStep::Reply(reply) => return reply,
+                Step::Reply(reply) => return reply,
             };
         }
     }

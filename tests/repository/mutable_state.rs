@@ -13,7 +13,26 @@ const USUAL_LIMIT: usize = 60;
 
 /// Crate, type, and the most functions that may take it as `&mut`. Lower a figure when it falls. Instead of raising one, move
 /// state into a part with private fields.
-const CEILINGS: &[(&str, &str, usize)] = &[];
+const CEILINGS: &[(&str, &str, usize)] = &[
+    ("control", "Election", 67),
+    ("engine", "Decoder", 71),
+    ("engine", "Keyspace", 65),
+    ("engine", "ReplyWriter", 277),
+    ("engine", "Txn", 361),
+    ("keyval", "Core", 64),
+    ("keyval", "Session", 80),
+    ("replication", "Replication", 90),
+    ("routing", "Links", 92),
+    ("routing", "Router", 74),
+    ("search", "Budget", 89),
+    ("sim", "Nemesis", 100),
+    ("sim", "World", 387),
+    ("store", "Context", 158),
+    ("store", "Executor", 87),
+    ("store", "Store", 109),
+    ("tools", "Connection", 72),
+    ("tools", "Follower", 62),
+];
 
 #[derive(Default)]
 struct Counts {

@@ -321,7 +321,7 @@ fn plan_follow(spec: &Spec, mut arguments: CommandArgsVec, planner: Planner<'_>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key_walk::WalkStep;
+    use crate::key_walk::Step;
     use crate::resolve;
 
     const ONE: RangeId = RangeId(16);
@@ -334,8 +334,8 @@ mod tests {
             Plan::One(request) => vec![request.to.to_released().0],
             Plan::Many(requests, _) => requests.iter().map(|request| request.to.to_released().0).collect(),
             Plan::Walk(mut walk) => match walk.begin(0) {
-                WalkStep::Send(requests) => requests.iter().map(|request| request.to.to_released().0).collect(),
-                WalkStep::Reply(_) => Vec::new(),
+                Step::Send(requests) => requests.iter().map(|request| request.to.to_released().0).collect(),
+                Step::Reply(_) => Vec::new(),
             },
             other => panic!("{line}: {other:?}"),
         })

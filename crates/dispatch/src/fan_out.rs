@@ -44,7 +44,7 @@ pub(super) fn take_step(step: Vec<Reply>, found: &mut Vec<Reply>) -> u64 {
 
 /// What the session does next in a walk.
 #[derive(Debug, PartialEq)]
-pub enum WalkStep {
+pub enum Step {
     /// Sends these requests, of which there is at least one, and passes their replies to the walk.
     Send(Vec<RangeRequest>),
     /// Replies to the client.

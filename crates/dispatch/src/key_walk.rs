@@ -11,7 +11,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_types::{Address, Database, RangeId};
 
-pub use super::fan_out::WalkStep;
+pub use super::fan_out::Step;
 use super::fan_out::{Reach, is_moved, take_step};
 use super::glob;
 use super::own_slots::OwnSlots;
@@ -175,7 +175,7 @@ impl KeyWalk {
 
     /// The first step. `seed` decides what `RANDOMKEY` finds.
     #[doc(hidden)]
-    pub fn begin(&mut self, seed: u64) -> WalkStep {
+    pub fn begin(&mut self, seed: u64) -> Step {
         if self.delegate.is_some() {
             return self.advance(Vec::new());
         }
@@ -186,14 +186,14 @@ impl KeyWalk {
 
     /// The next step, from the replies to the last one's requests, in their order.
     #[doc(hidden)]
-    pub fn advance(&mut self, replies: Vec<Reply>) -> WalkStep {
+    pub fn advance(&mut self, replies: Vec<Reply>) -> Step {
         match &mut self.delegate {
             Some(Delegate::Slots(walk)) => return walk.step(replies),
             Some(Delegate::Scan(walk)) => return walk.step(replies, self.version),
             None => {}
         }
         if self.recheck == Recheck::Sent {
-            return WalkStep::Reply(replies.into_iter().next().unwrap_or(Reply::Null));
+            return Step::Reply(replies.into_iter().next().unwrap_or(Reply::Null));
         }
         let known = self.found.len();
         for (cursor, reply) in std::mem::take(&mut self.open).into_iter().zip(replies) {
@@ -204,7 +204,7 @@ impl KeyWalk {
                     position => self.open.push(Cursor { position, ..cursor }),
                 },
                 moved if self.skips_moved && is_moved(&moved) => {}
-                error => return WalkStep::Reply(error),
+                error => return Step::Reply(error),
             }
         }
         if let Some(seen) = &mut self.seen {
@@ -218,7 +218,7 @@ impl KeyWalk {
         self.next_round(RUNS_PER_ROUND)
     }
 
-    fn next_round(&mut self, runs: usize) -> WalkStep {
+    fn next_round(&mut self, runs: usize) -> Step {
         if self.open.is_empty() && self.unvisited.is_empty() {
             self.unvisited = self.later_stages.pop().unwrap_or_default();
         }
@@ -233,12 +233,12 @@ impl KeyWalk {
             self.recheck = Recheck::Sent;
             let to = Address::Coordinator(Database::ZERO);
             let words = vec![Bytes::from_static(b"RANDOMKEY")].into();
-            return WalkStep::Send(vec![RangeRequest::command(to, words, false)]);
+            return Step::Send(vec![RangeRequest::command(to, words, false)]);
         }
         if self.open.is_empty() {
-            return WalkStep::Reply(self.reply());
+            return Step::Reply(self.reply());
         }
-        WalkStep::Send(self.open.iter().map(|cursor| self.request(cursor)).collect())
+        Step::Send(self.open.iter().map(|cursor| self.request(cursor)).collect())
     }
 
     fn request(&self, cursor: &Cursor) -> RangeRequest {
@@ -314,8 +314,8 @@ mod tests {
         let (mut step, mut most) = (walk.begin(seed), 0);
         loop {
             let requests = match step {
-                WalkStep::Send(requests) => requests,
-                WalkStep::Reply(reply) => return (reply, most),
+                Step::Send(requests) => requests,
+                Step::Reply(reply) => return (reply, most),
             };
             let scan = |request: &RangeRequest| {
                 execute(&mut ranges[usize::from(request.range().0)], Now::default(), &request.words).reply
@@ -368,7 +368,7 @@ mod tests {
             walk.begin(1);
             walk.advance(vec![reply])
         };
-        assert_eq!(step_after(errors::try_again()), WalkStep::Reply(errors::try_again()));
-        assert_eq!(step_after(errors::moved(Slot(1), "a:1")), WalkStep::Reply(Reply::Array(Vec::new())));
+        assert_eq!(step_after(errors::try_again()), Step::Reply(errors::try_again()));
+        assert_eq!(step_after(errors::moved(Slot(1), "a:1")), Step::Reply(Reply::Array(Vec::new())));
     }
 }

@@ -11,7 +11,7 @@ use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 
-use super::fan_out::{WalkStep, is_moved, take_step};
+use super::fan_out::{Step, is_moved, take_step};
 use super::own_slots::OwnSlots;
 use super::runs::Run;
 
@@ -70,20 +70,20 @@ impl ScanWalk {
     }
 
     /// The next step, from the replies to the last one's requests. `version` is that of the key groups that have planned the call.
-    pub fn step(&mut self, replies: Vec<Reply>, version: u64) -> WalkStep {
+    pub fn step(&mut self, replies: Vec<Reply>, version: u64) -> Step {
         // Another round would wait for the failed range again.
         let has_failure = replies.iter().any(|reply| !matches!(reply, Reply::Array(_)) && !self.skips(reply));
         let unfinished = self.stops.len();
         let asked = replies.len();
         if let Err(error) = self.take_replies(replies) {
-            return WalkStep::Reply(error);
+            return Step::Reply(error);
         }
         if has_failure || self.examined >= self.count || self.stops.is_empty() {
-            return WalkStep::Reply(self.reply());
+            return Step::Reply(self.reply());
         }
         let is_sparse = asked > 0 && unfinished - self.stops.len() == asked;
         self.window = if is_sparse { MAX_WINDOW.min(2 * self.window) } else { MIN_WINDOW };
-        WalkStep::Send(self.requests(version))
+        Step::Send(self.requests(version))
     }
 
     fn skips(&self, reply: &Reply) -> bool {

@@ -14,7 +14,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_types::RangeId;
 
-use super::fan_out::{WalkStep, is_moved, take_step};
+use super::fan_out::{Step, is_moved, take_step};
 use super::merge::Merge;
 use super::own_slots::OwnSlots;
 
@@ -84,27 +84,27 @@ impl SlotWalk {
     }
 
     /// The next step, from the replies to the last one's requests. The first step takes no replies.
-    pub fn step(&mut self, replies: Vec<Reply>) -> WalkStep {
+    pub fn step(&mut self, replies: Vec<Reply>) -> Step {
         let interlude = match self.round.take() {
             Some(Round::Scan(ranges)) => self.on_pages(ranges, replies),
             Some(Round::Whole(merge)) => self.on_whole(merge.finish(replies)),
             Some(Round::Deletions) => {
-                replies.into_iter().find(|reply| matches!(reply, Reply::Error(_))).map(WalkStep::Reply)
+                replies.into_iter().find(|reply| matches!(reply, Reply::Error(_))).map(Step::Reply)
             }
             None => None,
         };
         interlude.unwrap_or_else(|| self.next_round())
     }
 
-    fn on_whole(&mut self, reply: Reply) -> Option<WalkStep> {
+    fn on_whole(&mut self, reply: Reply) -> Option<Step> {
         if let (Task::Count(total), Reply::Integer(count)) = (&mut self.task, &reply) {
             *total += *count;
         }
-        matches!(reply, Reply::Error(_)).then_some(WalkStep::Reply(reply))
+        matches!(reply, Reply::Error(_)).then_some(Step::Reply(reply))
     }
 
     /// Returns an error, or the deletions that must precede the next pages.
-    fn on_pages(&mut self, ranges: Vec<RangeId>, replies: Vec<Reply>) -> Option<WalkStep> {
+    fn on_pages(&mut self, ranges: Vec<RangeId>, replies: Vec<Reply>) -> Option<Step> {
         let mut deletions = Vec::new();
         for (range, reply) in ranges.into_iter().zip(replies) {
             let mut found = Vec::new();
@@ -112,7 +112,7 @@ impl SlotWalk {
                 Reply::Array(page) => take_step(page, &mut found),
                 // Only a sharded range redirects, and only `KEYS` scans those.
                 moved if is_moved(&moved) => 0,
-                error => return Some(WalkStep::Reply(error)),
+                error => return Some(Step::Reply(error)),
             };
             if let Some(Stage::Scan(open)) = self.stages.front_mut().filter(|_| position != 0) {
                 open.push((range, position));
@@ -129,28 +129,26 @@ impl SlotWalk {
             return None;
         }
         self.round = Some(Round::Deletions);
-        Some(WalkStep::Send(deletions))
+        Some(Step::Send(deletions))
     }
 
-    fn next_round(&mut self) -> WalkStep {
+    fn next_round(&mut self) -> Step {
         while let Some(stage) = self.stages.pop_front() {
             match stage {
                 Stage::Scan(mut open) if !open.is_empty() => {
                     let asked = open.split_off(open.len().saturating_sub(RANGES_PER_ROUND));
                     self.stages.push_front(Stage::Scan(open));
                     self.round = Some(Round::Scan(asked.iter().map(|(range, _)| *range).collect()));
-                    return WalkStep::Send(
-                        asked.into_iter().map(|(range, position)| self.scan(range, position)).collect(),
-                    );
+                    return Step::Send(asked.into_iter().map(|(range, position)| self.scan(range, position)).collect());
                 }
                 Stage::Whole(requests, merge) if !requests.is_empty() => {
                     self.round = Some(Round::Whole(merge));
-                    return WalkStep::Send(requests);
+                    return Step::Send(requests);
                 }
                 _ => {}
             }
         }
-        WalkStep::Reply(match &mut self.task {
+        Step::Reply(match &mut self.task {
             Task::List(_, all) => Reply::Array(std::mem::take(all).into_iter().map(Reply::Bulk).collect()),
             Task::Count(total) => Reply::Integer(*total),
             Task::Delete => Reply::ok(),

@@ -18,7 +18,7 @@ pub enum Work {
     Connection(fn(&mut ConnectionState, &View, &[Bytes]) -> CommandOutcome),
     /// The heads of ranges, by a handler of the data engine.
     Data(Route, &'static DataCommand),
-    /// The heads of ranges, from their replication state (`machines::chain::execution::follow`).
+    /// The heads of ranges, from their replication state (`keyval_store::chain::execution::follow`).
     Head(Route),
     /// The client's session, which scans the ranges in rounds.
     Walk(Goal),

@@ -131,7 +131,7 @@ impl<H: Host> Start<'_, '_, H> {
 
     /// Whether the commands for other ranges or shards wait for a script (guard K7 in docs/internals/protocol.md).
     fn holds_others_back(&self, range: RangeId) -> bool {
-        let locator = self.context.store.locator_for(self.context.client);
+        let locator = self.context.store.locator_for(self.context.client.database, self.context.client.forwards);
         locator.is_some_and(|locator| locator.is_dedicated(range) || locator.is_packed())
     }
 
@@ -255,7 +255,7 @@ impl<H: Host> Start<'_, '_, H> {
         let is_function = matches!(ScriptKind::of(call.command), Some(ScriptKind::Function));
         let is_local = chain.head().is_some_and(|head| head.node == config.me);
         let knows_script = |locator| host.knows_script(call, locator, dictionary);
-        (is_local || !is_function) && store.locator_for(*client).is_some_and(knows_script)
+        (is_local || !is_function) && store.locator_for(client.database, client.forwards).is_some_and(knows_script)
     }
 
     /// Runs a few transactions that have arrived whole, from `MULTI` to `EXEC`, and advances `consumed`.
@@ -280,8 +280,11 @@ impl<H: Host> Start<'_, '_, H> {
     /// Returns false, without any effect, if the transaction cannot run here now.
     fn run_transaction(&mut self, transaction: DirectTransaction<'_>) -> bool {
         let exec = transaction.exec;
-        let shard =
-            self.context.store.locator_for(self.context.client).and_then(|locator| locator.shard_of(exec.range()));
+        let shard = self
+            .context
+            .store
+            .locator_for(self.context.client.database, self.context.client.forwards)
+            .and_then(|locator| locator.shard_of(exec.range()));
         let access = Access::raw(Precedence::Signal, exec.range(), shard, transaction.writes);
         let keys = || transaction.queued().flat_map(|(call, _)| call.keys());
         // A direct transaction has neither a script nor `PUBLISH`, so it cannot overtake a message.

@@ -52,15 +52,15 @@ counter!(
     Version
 );
 counter!(
-    /// The version of one range's chain, which rises with each change. It fences all replication traffic of the range.
+    /// The version of one shard's chain, which rises with each change. It fences all replication traffic of the shard.
     Epoch
 );
 counter!(
-    /// Rises each time a range is reinitialized because all its replicas were lost.
+    /// Rises each time a shard is reinitialized because all its replicas were lost.
     Generation
 );
 counter!(
-    /// The sequence number of a write within its range.
+    /// The sequence number of a write in its shard's log.
     Sequence
 );
 

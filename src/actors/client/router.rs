@@ -1,4 +1,4 @@
-//! The actor around the routing state machine (`machines::router`) and its transaction coordinator. Each worker has one, for the
+//! The actor around the routing state machine (`keyval_routing::router`) and its transaction coordinator. Each worker has one, for the
 //! sessions of its thread.
 //!
 //! Raw commands come from the sessions and return to them through the worker's inboxes. A session submits its

@@ -30,7 +30,7 @@ const CUTS: [&[(usize, usize)]; 3] = [&[(0, 1), (1, 0)], &[(1, 0)], &[(1, 2), (2
 #[ignore = "alone: make test-long"]
 fn one_cut_link_causes_no_election() {
     let mesh = Mesh::of(Plan::of(NODES, 2).with_faults(3));
-    let ruler = StallMeter::lay().with_disk(mesh.folder());
+    let meter = StallMeter::start().with_disk(mesh.folder());
     let load = CheckedLoad::start(&mesh, KEYS);
     let (mut rule, mut void) = (mesh.commander(&ALL), 0);
     for directions in CUTS {
@@ -46,7 +46,7 @@ fn one_cut_link_causes_no_election() {
                 break;
             }
             // Who takes over does so within two seconds.
-            let still = ruler.longest(start - Duration::from_secs(2), Instant::now());
+            let still = meter.longest(start - Duration::from_secs(2), Instant::now());
             let told = format!("{directions:?} cut: {after:?} after {rule:?}; the machine stood still for {still:?}");
             assert!(still >= STANDSTILL && void < VOID, "{told}");
             eprintln!("{told}");

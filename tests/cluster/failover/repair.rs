@@ -260,7 +260,7 @@ struct Watched<T> {
 fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce() -> T) -> Watched<T> {
     let (shift, bell) = BackgroundThreads::begin();
     // The start and duration of each command.
-    let (commands, ruler) = (Mutex::new(Vec::new()), StallMeter::lay());
+    let (commands, meter) = (Mutex::new(Vec::new()), StallMeter::start());
     let asked = Mutex::new(0);
     let outcome = thread::scope(|scope| {
         for (node, keys) in keys {
@@ -292,7 +292,7 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
     });
     let commands = commands.into_inner().expect("the lock is not poisoned");
     let (start, longest) = commands.into_iter().max_by_key(|(_, took)| *took).expect("at least one");
-    let machine = ruler.longest(start, start + longest);
+    let machine = meter.longest(start, start + longest);
     Watched { outcome, asked: asked.into_inner().expect("the lock is not poisoned"), longest, machine }
 }
 

@@ -21,21 +21,21 @@ pub struct StallMeter {
     /// The start and end of each operation that took longer than twice [`PROBE_SLEEP`].
     stalls: Arc<Mutex<Vec<(Instant, Instant)>>>,
     bell: Bell,
-    _shift: BackgroundThreads,
+    _threads: BackgroundThreads,
 }
 
 impl StallMeter {
     /// Starts one sleeping probe on each core.
-    pub fn lay() -> Self {
-        let (shift, bell) = BackgroundThreads::begin();
-        let ruler = Self { stalls: Arc::default(), bell, _shift: shift };
+    pub fn start() -> Self {
+        let (threads, bell) = BackgroundThreads::begin();
+        let meter = Self { stalls: Arc::default(), bell, _threads: threads };
         let allowed = sched_getaffinity(None).expect("the cores");
         for core in (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)) {
             let mut only = CpuSet::new();
             only.set(core);
-            ruler.time(only, Duration::ZERO, || thread::sleep(PROBE_SLEEP)); // deliberate delay: the probe measures this sleep
+            meter.time(only, Duration::ZERO, || thread::sleep(PROBE_SLEEP)); // deliberate delay: the probe measures this sleep
         }
-        ruler
+        meter
     }
 
     /// Adds a probe that writes and syncs one byte in this folder.

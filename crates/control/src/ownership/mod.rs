@@ -33,7 +33,7 @@
 //! | `verify` | comparing the replicas of ranges, on any node |
 //!
 //! Failure detection is in `heartbeat`, the placement algorithm in `placement`, the effect of each command in `dictionary`, and
-//! replication in `chain`.
+//! replication in `keyval_replication`.
 
 mod allowed_regroups;
 mod avoidance;

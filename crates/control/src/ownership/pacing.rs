@@ -6,7 +6,7 @@
 //!
 //! Empty and tiny ranges are not paced either. The commander learns the size of a range only once it is copied, so each series of
 //! moves begins paced, and speeds up after a run of tiny ones. The rate at which a range's keys are streamed is limited in
-//! `chain::replication::transfer::budget`.
+//! `downstream::budget` in `keyval_replication`.
 
 use std::time::Duration;
 

@@ -62,11 +62,11 @@ pub enum Step {
     Reply(Reply),
 }
 
-impl From<key_walk::WalkStep> for Step {
-    fn from(step: key_walk::WalkStep) -> Self {
+impl From<key_walk::Step> for Step {
+    fn from(step: key_walk::Step) -> Self {
         match step {
-            key_walk::WalkStep::Send(requests) => Self::Send(encode_requests(requests)),
-            key_walk::WalkStep::Reply(reply) => Self::Reply(reply),
+            key_walk::Step::Send(requests) => Self::Send(encode_requests(requests)),
+            key_walk::Step::Reply(reply) => Self::Reply(reply),
         }
     }
 }

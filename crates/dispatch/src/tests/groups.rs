@@ -4,7 +4,7 @@ use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, R
 use keyval_types::{Address, Database, RangeId};
 
 use super::*;
-use crate::key_walk::WalkStep;
+use crate::key_walk::Step;
 
 const NODE: Reach<'_> = Reach::Node(&[]);
 
@@ -33,8 +33,8 @@ fn requests(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<RangeRequest>
         Ok(Plan::One(request)) => vec![request],
         Ok(Plan::Many(requests, _)) => requests,
         Ok(Plan::Walk(mut walk)) => match walk.begin(0) {
-            WalkStep::Send(requests) => requests,
-            WalkStep::Reply(_) => Vec::new(),
+            Step::Send(requests) => requests,
+            Step::Reply(_) => Vec::new(),
         },
         other => panic!("{text}: {other:?}"),
     }
@@ -93,11 +93,11 @@ fn while_keys_move_keys_scans_the_sources_first_and_returns_each_key_once() {
     let page = Reply::Array(vec![Reply::text("0"), Reply::Array(vec![Reply::text("q:a")])]);
     let mut rounds = Vec::new();
     let mut step = walk.begin(0);
-    while let WalkStep::Send(requests) = step {
+    while let Step::Send(requests) = step {
         rounds.push(requests.iter().map(|request| request.to.to_released()).collect::<Vec<_>>());
         step = walk.advance(vec![page.clone(); requests.len()]);
     }
-    assert!(matches!(step, WalkStep::Reply(Reply::Array(keys)) if keys == [Reply::text("q:a")]));
+    assert!(matches!(step, Step::Reply(Reply::Array(keys)) if keys == [Reply::text("q:a")]));
     let [first, sharded @ .., last] = &rounds[..] else { panic!("{rounds:?}") };
     assert_eq!((&first[..], sharded.concat().len(), &last[..]), (&[queue()][..], RANGES, &[queue()][..]));
 }
@@ -122,8 +122,8 @@ fn on_own_slots(state: RuleState, text: &str) -> (Vec<(RangeId, String)>, Reply)
     let mut step = walk.begin(0);
     loop {
         let requests = match step {
-            WalkStep::Send(requests) => requests,
-            WalkStep::Reply(reply) => return (sent, reply),
+            Step::Send(requests) => requests,
+            Step::Reply(reply) => return (sent, reply),
         };
         let mut replies = Vec::new();
         for request in requests {

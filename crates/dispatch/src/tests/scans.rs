@@ -3,7 +3,7 @@
 use proptest::collection::btree_set;
 
 use super::*;
-use crate::key_walk::WalkStep;
+use crate::key_walk::Step;
 
 /// A call of `SCAN` in a mesh of `count` ranges, as a session makes it. Returns the reply, and the requests of each round.
 fn call(
@@ -18,11 +18,11 @@ fn call(
     let (mut step, mut rounds) = (walk.begin(0), Vec::new());
     loop {
         match step {
-            WalkStep::Send(requests) => {
+            Step::Send(requests) => {
                 step = walk.advance(requests.iter().map(&answer).collect());
                 rounds.push(requests);
             }
-            WalkStep::Reply(reply) => return (reply, rounds),
+            Step::Reply(reply) => return (reply, rounds),
         }
     }
 }

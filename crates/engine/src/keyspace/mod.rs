@@ -11,7 +11,7 @@
 //! a list of branches, each a list of pages, each a few dozen records in one buffer. docs/internals/decisions/0007-keyspace-in-pages.md has
 //! the reasons. The elements of large collections are stored apart from the keys, in `collection`.
 //!
-//! Executing commands (`commands`), ordering writes (`machines::chain`) and choosing keys to evict happen elsewhere.
+//! Executing commands (`commands`), ordering writes (`keyval_replication`) and choosing keys to evict happen elsewhere.
 
 use std::fmt;
 

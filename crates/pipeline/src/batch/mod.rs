@@ -11,7 +11,7 @@ mod whole;
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use keyval_dispatch::key_walk::{KeyWalk, WalkStep};
+use keyval_dispatch::key_walk::{KeyWalk, Step};
 use keyval_dispatch::{Merge, Spec, errors, transaction};
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
@@ -477,10 +477,10 @@ impl Batch {
         State::Many { then, replies: vec![Reply::Null; left], left }
     }
 
-    fn follow(&mut self, place: u32, step: WalkStep, walk: Box<KeyWalk>) -> State {
+    fn follow(&mut self, place: u32, step: Step, walk: Box<KeyWalk>) -> State {
         match step {
-            WalkStep::Send(requests) => self.scatter(place, requests, Continuation::Walk(walk)),
-            WalkStep::Reply(reply) => State::Ready(reply),
+            Step::Send(requests) => self.scatter(place, requests, Continuation::Walk(walk)),
+            Step::Reply(reply) => State::Ready(reply),
         }
     }
 

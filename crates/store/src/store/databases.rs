@@ -4,7 +4,6 @@ use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::groups::Locator;
 use keyval_types::{Database, Now, RangeId};
 
-use super::direct::ClientOptions;
 use super::{BACKLOG_BYTES, Effect, Store};
 use crate::chain::{Context, ShardReplica};
 use keyval_control::dictionary::Dictionary;
@@ -23,12 +22,12 @@ impl Store {
         self.key_map(database).map(|map| self.locator_of(map))
     }
 
-    /// The same for a client's keys. On the client port, its commands may use all ranges of a shard together.
+    /// The same for a client's keys. `spans_shards` says whether its commands may use all ranges of a shard together.
     #[doc(hidden)]
     #[inline(always)]
-    pub fn locator_for(&self, client: ClientOptions) -> Option<Locator<'_>> {
-        let locator = self.locator(client.database)?;
-        Some(if client.forwards { locator.with_shards(self.shared.groups.shards()) } else { locator })
+    pub fn locator_for(&self, database: Database, spans_shards: bool) -> Option<Locator<'_>> {
+        let locator = self.locator(database)?;
+        Some(if spans_shards { locator.with_shards(self.shared.groups.shards()) } else { locator })
     }
 
     #[inline(always)]

@@ -1,4 +1,4 @@
-//! The store's side of replies from the tail (`chain::replication::replies::tail`).
+//! The store's side of replies from the tail (`replies::tail` in `keyval_replication`).
 
 use keyval_types::{Now, RangeId};
 

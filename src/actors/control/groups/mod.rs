@@ -1,4 +1,4 @@
-//! Drives the learner of key groups (`machines::groups`), and answers operators' questions about groups and memory rules.
+//! Drives the learner of key groups (`keyval_control::groups`), and answers operators' questions about groups and memory rules.
 //!
 //! Its tasks run on the main thread, so that neither heartbeats nor clients wait for them. Any of their messages may be lost.
 

@@ -63,7 +63,7 @@ impl<'a> Lookahead<'a> {
     /// incomplete, is no data command, or needs more than one shard.
     #[inline]
     pub fn push(&mut self, input: &'a [u8], store: &Store, client: ClientOptions) -> Option<usize> {
-        let locator = store.locator_for(client)?;
+        let locator = store.locator_for(client.database, client.forwards)?;
         let first = self.arguments.len();
         let length = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments)?;
         let call = Call::new(Args(&self.arguments[first..]))?;
@@ -152,7 +152,7 @@ impl<'a> Lookahead<'a> {
 /// at this head, so the run's cursors are the client's.
 #[inline(never)]
 fn locate_database(call: Call<'_>, store: &Store, client: ClientOptions) -> Option<KeyLocation> {
-    let locator = store.locator_for(client)?;
+    let locator = store.locator_for(client.database, client.forwards)?;
     let ids = locator.map().ids();
     let is_short = |scan: Scan<'_>| scan.count <= MAX_SCAN_COUNT && scan.cursor >> CURSOR_BITS < ids.len() as u64;
     let qualifies = match call.command.name {
