@@ -41,7 +41,7 @@ fn beside_another(mesh: &Mesh, harm: impl FnOnce()) -> Duration {
 
 /// The sorted latencies of a well-behaved client's write and read pairs while `harm` runs.
 fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
-    let (mut client, (shift, bell)) = (mesh.client(0), BackgroundThreads::begin());
+    let (mut client, (background, stop_signal)) = (mesh.client(0), BackgroundThreads::start());
     let mut work = || {
         let begun = Instant::now();
         assert_eq!(client.ask(&["SET", "other", "well"]).expect("a reply"), Reply::Simple("OK".into()));
@@ -52,7 +52,7 @@ fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
     thread::scope(|scope| {
         let other = scope.spawn(|| {
             let mut all = Vec::new();
-            while !bell.has_rung() {
+            while !stop_signal.is_set() {
                 all.push(work());
                 thread::sleep(Duration::from_millis(1)); // deliberate delay: leaves CPU time to the other threads
             }
@@ -60,7 +60,7 @@ fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
             all
         });
         harm();
-        drop(shift);
+        drop(background);
         other.join().expect("the well-behaved client gets no error")
     })
 }

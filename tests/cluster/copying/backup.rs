@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::client::Client;
 use crate::mesh::{Mesh, Plan, binary, until};
 use crate::number_from_environment;
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 
 /// The number of clients that write during the backup.
 const WRITERS: usize = 4;
@@ -72,10 +72,10 @@ pub fn fill_with(mesh: &Mesh, keys: u64, value: impl std::fmt::Display) {
 }
 
 /// Writes numbered keys one at a time until stopped. Returns the number of writes and the longest latency.
-fn write_in_order(address: &str, writer: usize, bell: &Bell) -> (usize, Duration) {
+fn write_in_order(address: &str, writer: usize, stop_signal: &StopSignal) -> (usize, Duration) {
     let mut client = Client::connect(address, Duration::from_secs(5)).expect("a connection");
     let (mut number, mut longest) = (0, Duration::ZERO);
-    while !bell.has_rung() {
+    while !stop_signal.is_set() {
         let begun = Instant::now();
         let reply = client.ask(&["SET", &format!("w{writer}:{number}"), &number.to_string()]).expect("a reply");
         assert_eq!(reply.text().as_deref(), Some("OK"), "{reply:?}");
@@ -93,16 +93,16 @@ fn a_backup_of_three_nodes_under_load_is_consistent_and_restores_into_five() {
     let made = {
         let mesh = mesh(3);
         fill(&mesh, number_from_environment("KEYVAL_KEYS", 20_000), 100);
-        let (shift, bell) = BackgroundThreads::begin();
+        let (background, stop_signal) = BackgroundThreads::start();
         let (made, written) = thread::scope(|scope| {
             let address = |writer: usize| mesh.nodes[writer % 3].client.clone();
-            let bell = &bell;
+            let stop_signal = &stop_signal;
             let writers: Vec<_> = (0..WRITERS)
                 .map(|writer| (writer, address(writer)))
-                .map(|(writer, address)| scope.spawn(move || write_in_order(&address, writer, bell)))
+                .map(|(writer, address)| scope.spawn(move || write_in_order(&address, writer, stop_signal)))
                 .collect();
             let made = back_up(&mesh, &backup);
-            drop(shift);
+            drop(background);
             (made, writers.into_iter().map(|writer| writer.join().expect("it wrote")).collect::<Vec<_>>())
         });
         eprintln!("written meanwhile, and the longest wait: {written:?}");

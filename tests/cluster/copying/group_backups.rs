@@ -68,11 +68,11 @@ fn backups_and_exports_have_each_key_once_while_a_group_comes_and_goes() {
     let (folder, mesh) = (tempfile::tempdir().expect("a folder"), mesh(2));
     fill(&mesh, KEYS, 20);
     let expected = verify(&mesh);
-    let (shift, bell) = BackgroundThreads::begin();
+    let (background, stop_signal) = BackgroundThreads::start();
     thread::scope(|scope| {
-        let (mesh, bell) = (&mesh, &bell);
+        let (mesh, stop_signal) = (&mesh, &stop_signal);
         scope.spawn(move || {
-            while !bell.has_rung() {
+            while !stop_signal.is_set() {
                 add_group(mesh, "filled:");
                 change(mesh, &["REMOVE", "some"], &[]);
             }
@@ -88,7 +88,7 @@ fn backups_and_exports_have_each_key_once_while_a_group_comes_and_goes() {
             let lines = std::fs::read_to_string(path("keys")).expect("the export");
             assert_eq!(lines.lines().collect::<BTreeSet<_>>().len() as u64, KEYS);
         }
-        drop(shift);
+        drop(background);
     });
 }
 

@@ -150,10 +150,10 @@ fn workers_never_have_two_leaders_while_commanders_die() {
     const TERM: Duration = Duration::from_secs(1);
     let mut mesh = Mesh::of(Plan::of(3, 2));
     let addresses: Vec<String> = mesh.nodes.iter().map(|node| node.client.clone()).collect();
-    let ((shift, bell), leaders) = (BackgroundThreads::begin(), Mutex::new(BTreeSet::new()));
+    let ((background, stop_signal), leaders) = (BackgroundThreads::start(), Mutex::new(BTreeSet::new()));
     let led = |name: &'static str| {
         let (mut worker, mut led) = (Worker::new(name, addresses.clone(), TERM), Vec::new());
-        while !bell.has_rung() {
+        while !stop_signal.is_set() {
             for _ in 0..6 {
                 if let Some(until) = worker.campaign() {
                     led.push((Instant::now(), until));
@@ -178,7 +178,7 @@ fn workers_never_have_two_leaders_while_commanders_die() {
         until("another has led", Duration::from_secs(20), || {
             leaders.lock().expect("the lock is not poisoned").len() > 1
         });
-        drop(shift);
+        drop(background);
         let tenures = workers.into_iter().map(|(name, led)| (name, led.join().expect("the worker does not panic")));
         tenures
             .flat_map(|(name, led)| led.into_iter().map(move |(from, until)| (from, until, name)))

@@ -258,18 +258,18 @@ struct Watched<T> {
 /// Reads and writes these keys while `act` runs, through the client port of each key's initial head. The cluster port would
 /// redirect, because heads move when a node is lost.
 fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce() -> T) -> Watched<T> {
-    let (shift, bell) = BackgroundThreads::begin();
+    let (background, stop_signal) = BackgroundThreads::start();
     // The start and duration of each command.
     let (commands, meter) = (Mutex::new(Vec::new()), StallMeter::start());
     let asked = Mutex::new(0);
     let outcome = thread::scope(|scope| {
         for (node, keys) in keys {
             let address = &mesh.nodes[*node].client;
-            let (bell, commands, asked) = (&bell, &commands, &asked);
+            let (stop_signal, commands, asked) = (&stop_signal, &commands, &asked);
             scope.spawn(move || {
                 let mut client = Client::connect(address, Duration::from_secs(10)).expect("the node accepts it");
                 for round in 0.. {
-                    if bell.has_rung() {
+                    if stop_signal.is_set() {
                         return;
                     }
                     let key = &keys[round / 2 % keys.len()];
@@ -287,7 +287,7 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
             });
         }
         let outcome = act();
-        drop(shift);
+        drop(background);
         outcome
     });
     let commands = commands.into_inner().expect("the lock is not poisoned");

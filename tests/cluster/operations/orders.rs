@@ -14,12 +14,12 @@ fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
         mesh.ask(key % 3, &["SET", &format!("k{key}"), &format!("v{key}")]).expect("a reply");
     }
 
-    let (shift, bell) = BackgroundThreads::begin();
+    let (background, stop_signal) = BackgroundThreads::start();
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
             let mut client = mesh.client(1);
             let mut written = 0;
-            while !bell.has_rung() {
+            while !stop_signal.is_set() {
                 assert_eq!(
                     client.ask(&["INCR", &format!("n{}", written % 50)]).expect("a reply").text(),
                     Some((written / 50 + 1).to_string())
@@ -33,7 +33,7 @@ fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
             assert_eq!(verified["well"], true, "{verified}");
             assert!(verified["keys"].as_u64() >= Some(300), "{}", verified["keys"]);
         }
-        drop(shift);
+        drop(background);
         let written = writing.join().expect("every write was answered");
         assert!(written > 0);
     });

@@ -13,7 +13,7 @@ use crate::client::{Client, Reply};
 use crate::copying::backup::{fill, keyval};
 use crate::mesh::{Mesh, Plan, binary, until};
 use crate::number_from_environment;
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -227,8 +227,8 @@ fn an_object_store_that_hangs_delays_neither_clients_nor_the_shutdown() {
 }
 
 /// Writes numbered keys one at a time, without an error, until stopped.
-fn write_in_order(mut client: Client, writer: usize, bell: &Bell) {
-    for number in (0..).take_while(|_: &u64| !bell.has_rung()) {
+fn write_in_order(mut client: Client, writer: usize, stop_signal: &StopSignal) {
+    for number in (0..).take_while(|_: &u64| !stop_signal.is_set()) {
         call(&mut client, &format!("SET w{writer}:{number} 1"));
     }
 }
@@ -247,10 +247,10 @@ fn a_million_keys_are_backed_up_under_load_although_the_commander_is_killed_duri
         let survivors = mesh.others(runner);
         let observer = &mut connect(&mesh, survivors[0]);
         thread::scope(|scope| {
-            let (_shift, bell) = BackgroundThreads::begin();
+            let (_shift, stop_signal) = BackgroundThreads::start();
             for writer in 0..WRITERS {
-                let (client, bell) = (connect(&mesh, survivors[writer % 2]), bell.clone());
-                scope.spawn(move || write_in_order(client, writer, &bell));
+                let (client, stop_signal) = (connect(&mesh, survivors[writer % 2]), stop_signal.clone());
+                scope.spawn(move || write_in_order(client, writer, &stop_signal));
             }
             status_when(observer, "a backup is running", |it| is_after(&it["running"]["started_ms"], filled_ms));
             until("a part of the keys is copied", PATIENCE, || {

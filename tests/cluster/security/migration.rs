@@ -8,7 +8,7 @@ use rcgen::date_time_ymd;
 
 use super::certificates::{Authority, YEAR_2101};
 use super::*;
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 
 const NODES: [usize; 3] = [0, 1, 2];
 
@@ -26,9 +26,9 @@ impl Load {
         self.access.lock().unwrap().clone()
     }
 
-    fn write_until_stopped(&self, node: usize, address: &str, bell: &Bell) {
+    fn write_until_stopped(&self, node: usize, address: &str, stop_signal: &StopSignal) {
         let mut connection = None;
-        for number in (0u64..).take_while(|_| !bell.has_rung()) {
+        for number in (0u64..).take_while(|_| !stop_signal.is_set()) {
             let key = format!("{node}:{number}");
             let connect = || Client::connect_with(self.access().0.as_ref(), address, None, REPLY_TIMEOUT).ok();
             connection = connection.or_else(connect);
@@ -99,10 +99,10 @@ fn a_mesh_under_load_moves_to_tls_and_rotates_its_certificate() {
         mesh.add(0);
     }
     thread::scope(|scope| {
-        let (_shift, bell) = BackgroundThreads::begin();
+        let (_shift, stop_signal) = BackgroundThreads::start();
         for node in NODES {
-            let (address, bell, load) = (mesh.nodes[node].client.clone(), bell.clone(), &load);
-            scope.spawn(move || load.write_until_stopped(node, &address, &bell));
+            let (address, stop_signal, load) = (mesh.nodes[node].client.clone(), stop_signal.clone(), &load);
+            scope.spawn(move || load.write_until_stopped(node, &address, &stop_signal));
         }
         load.settle(&mesh);
         load.restart_each(&mut mesh, &[&old.settings(&identity)[..], &[("KEYVAL__TLS__MODE", "optional")]].concat());

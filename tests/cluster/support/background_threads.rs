@@ -8,18 +8,18 @@ pub struct BackgroundThreads(#[expect(dead_code, reason = "only its drop matters
 
 /// Lets a background thread check whether its [`BackgroundThreads`] has been dropped.
 #[derive(Clone)]
-pub struct Bell(Weak<()>);
+pub struct StopSignal(Weak<()>);
 
 impl BackgroundThreads {
-    pub fn begin() -> (Self, Bell) {
-        let shift = Arc::new(());
-        let bell = Bell(Arc::downgrade(&shift));
-        (Self(shift), bell)
+    pub fn start() -> (Self, StopSignal) {
+        let background = Arc::new(());
+        let stop_signal = StopSignal(Arc::downgrade(&background));
+        (Self(background), stop_signal)
     }
 }
 
-impl Bell {
-    pub fn has_rung(&self) -> bool {
+impl StopSignal {
+    pub fn is_set(&self) -> bool {
         self.0.strong_count() == 0
     }
 }

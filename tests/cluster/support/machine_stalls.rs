@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 
 /// How long each probe thread sleeps.
 const PROBE_SLEEP: Duration = Duration::from_millis(1);
@@ -20,15 +20,15 @@ const DISK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct StallMeter {
     /// The start and end of each operation that took longer than twice [`PROBE_SLEEP`].
     stalls: Arc<Mutex<Vec<(Instant, Instant)>>>,
-    bell: Bell,
+    stop_signal: StopSignal,
     _threads: BackgroundThreads,
 }
 
 impl StallMeter {
     /// Starts one sleeping probe on each core.
     pub fn start() -> Self {
-        let (threads, bell) = BackgroundThreads::begin();
-        let meter = Self { stalls: Arc::default(), bell, _threads: threads };
+        let (threads, stop_signal) = BackgroundThreads::start();
+        let meter = Self { stalls: Arc::default(), stop_signal, _threads: threads };
         let allowed = sched_getaffinity(None).expect("the cores");
         for core in (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)) {
             let mut only = CpuSet::new();
@@ -47,11 +47,11 @@ impl StallMeter {
     }
 
     fn time(&self, cores: CpuSet, rest: Duration, act: impl Fn() + Send + 'static) {
-        let (bell, stalls) = (self.bell.clone(), Arc::clone(&self.stalls));
+        let (stop_signal, stalls) = (self.stop_signal.clone(), Arc::clone(&self.stalls));
         thread::spawn(move || {
             sched_setaffinity(None, &cores).expect("they are allowed");
             let mut from = Instant::now();
-            while !bell.has_rung() {
+            while !stop_signal.is_set() {
                 act();
                 let to = Instant::now();
                 if to - from > PROBE_SLEEP * 2 {

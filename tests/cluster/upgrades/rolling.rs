@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::client::{Client, Reply};
 use crate::copying::backup::verify;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 use crate::upgrades::releases::{Release, V0_1, V0_6};
 
 const NODES: usize = 3;
@@ -31,9 +31,9 @@ fn plan() -> Plan {
     Plan::of(NODES, 2).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__MESH__RANGES", "64")
 }
 
-fn write_until_stopped(address: &str, acknowledged: &Mutex<Vec<String>>, bell: &Bell) {
+fn write_until_stopped(address: &str, acknowledged: &Mutex<Vec<String>>, stop_signal: &StopSignal) {
     let mut connection = None;
-    for number in (0u64..).take_while(|_| !bell.has_rung()) {
+    for number in (0u64..).take_while(|_| !stop_signal.is_set()) {
         let key = format!("{address}:{number}");
         connection = connection.or_else(|| Client::connect(address, Duration::from_secs(5)).ok());
         match connection.as_mut().map(|client| client.ask(&["SET", &key, &key])) {
@@ -148,10 +148,10 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
 
     let acknowledged = Acknowledged::default();
     thread::scope(|scope| {
-        let (_load, bell) = BackgroundThreads::begin();
+        let (_load, stop_signal) = BackgroundThreads::start();
         for (node, keys) in mesh.nodes.iter().zip(&acknowledged) {
-            let (address, bell) = (node.client.clone(), bell.clone());
-            scope.spawn(move || write_until_stopped(&address, keys, &bell));
+            let (address, stop_signal) = (node.client.clone(), stop_signal.clone());
+            scope.spawn(move || write_until_stopped(&address, keys, &stop_signal));
         }
         settle(&mesh, &acknowledged);
         upgrade(&mut mesh, release, &acknowledged);

@@ -11,7 +11,7 @@ use crate::client::{Client, Reply};
 use crate::copying::backup::verify;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::placement::shards::set_spread;
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 use crate::upgrades::releases::V0_6;
 use crate::upgrades::rolling::replace;
 
@@ -43,10 +43,10 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(node: usize, address: &str, rounds: &AtomicU64, bell: &Bell) -> Self {
+    fn run(node: usize, address: &str, rounds: &AtomicU64, stop_signal: &StopSignal) -> Self {
         let mut writer = Self { keys: (0..10).map(|key| format!("{node}:{key}")).collect(), ..Self::default() };
         let mut connection = None;
-        for value in (1..).take_while(|_| !bell.has_rung()) {
+        for value in (1..).take_while(|_| !stop_signal.is_set()) {
             connection = connection.or_else(|| Client::connect(address, Duration::from_secs(10)).ok());
             if connection.as_mut().and_then(|client| writer.round(client, value)).is_some() {
                 rounds.fetch_add(1, Ordering::Relaxed);
@@ -120,12 +120,12 @@ fn no_transaction_is_lost_or_torn_by_an_upgrade_from_0_6_0_with_kills() {
 
     let rounds = <[AtomicU64; NODES]>::default();
     let writers: Vec<Writer> = thread::scope(|scope| {
-        let (load, bell) = BackgroundThreads::begin();
+        let (load, stop_signal) = BackgroundThreads::start();
         let spawn = |node: usize| {
             let address = mesh.nodes[node].client.clone();
-            let bell = bell.clone();
+            let stop_signal = stop_signal.clone();
             let rounds = &rounds[node];
-            scope.spawn(move || Writer::run(node, &address, rounds, &bell))
+            scope.spawn(move || Writer::run(node, &address, rounds, &stop_signal))
         };
         let threads: Vec<_> = (0..NODES).map(spawn).collect();
         settle(&mesh, &rounds);

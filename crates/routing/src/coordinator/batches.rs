@@ -11,7 +11,7 @@ use keyval_types::{Instant, RangeId, ShardId};
 
 use super::links::Recipient;
 
-/// The room with which a batch begins.
+/// A new batch reserves this many bytes, and room for this many items.
 const INITIAL_BYTES: usize = 4 << 10;
 const INITIAL_ITEMS: usize = 32;
 
@@ -27,7 +27,7 @@ pub(super) struct CommitBatch {
     /// The range to which the request is addressed.
     home: RangeId,
     payload: BytesMut,
-    /// What gets the verdict of each item.
+    /// The recipient of each item's verdict, in the order of the items.
     recipients: Vec<Recipient>,
 }
 
@@ -104,7 +104,7 @@ impl Batches {
         self.is_full |= batch.payload.len() >= MAX_BYTES;
     }
 
-    /// Has a decision deleted with the next write to its shard.
+    /// Queues the deletion of a decision record. It is sent with the next write to its shard.
     pub fn forget(&mut self, id: AttemptId, (shard, range): (ShardId, RangeId), now: Instant) {
         if self.forgettable.values().all(Vec::is_empty) {
             self.forget_at = Some(now + FORGET_DELAY);
@@ -112,7 +112,7 @@ impl Batches {
         self.forgettable.entry(shard).or_default().push((range, id));
     }
 
-    /// Makes batches of the deletions that have found no other write in time.
+    /// Puts the queued deletions into batches of their own if they have waited too long for another write.
     pub fn on_timer(&mut self, now: Instant) {
         if self.forget_at.take_if(|at| *at <= now).is_none() {
             return;

@@ -53,7 +53,7 @@ struct Ending {
     deciders: SmallVec<[RangeId; 8]>,
     next_wave: usize,
     outstanding: usize,
-    /// Whether a head has not had all ranges of a part, as after a split.
+    /// Whether some head no longer had all ranges of its part, as happens after a split.
     has_missed: bool,
     has_failed: bool,
     /// Whether this is the second try, which sends each range a request of its own.
@@ -98,7 +98,7 @@ impl Cleanup {
         self.end((id, Action::Apply), parts, deciders, links);
     }
 
-    /// Has an attempt's locks and intents dropped.
+    /// Asks the heads to drop an attempt's locks and intents.
     pub fn abort(&mut self, id: AttemptId, parts: Parts, links: &mut Links) {
         self.end((id, Action::Abort), parts, SmallVec::new(), links);
     }

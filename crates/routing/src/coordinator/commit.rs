@@ -58,14 +58,14 @@ const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_sec
 /// The request of a commit that a verdict belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommitStep {
-    /// That of the part with this index.
+    /// The request to prepare the part with this index.
     Prepare(usize),
     Cancel,
     /// Applies the intent with the published messages, so that they precede the client's later ones.
     Publish,
 }
 
-/// What becomes the intents.
+/// The source of the intents that a commit writes.
 #[derive(Debug)]
 pub(super) enum Content {
     /// The changes of steps, which the heads hold under these tokens. A range leaves once it has prepared.
@@ -190,14 +190,14 @@ impl Commit {
         matches!(&self.content, Content::Drafts { tokens, .. } if tokens.contains_key(&range))
     }
 
-    /// Keeps recovery away from a commit that takes long (guard T11).
+    /// Tells the primary range that a slow commit is still running, so that recovery does not abort it (guard T11).
     pub fn renew(&self, links: &mut Links) {
         if self.may_have_committed() && self.outstanding > 0 {
             links.resolve_alone(Action::Renew, self.id, self.primary, Recipient::Nobody);
         }
     }
 
-    /// Has the next wave of parts prepare.
+    /// Sends the prepare requests of the next wave of parts.
     pub fn send_wave(&mut self, links: &mut Links) {
         assert_eq!(self.outstanding, 0, "a wave follows the last verdict on the one before");
         assert!(!self.may_have_committed(), "the primary range prepares in the last wave");
@@ -315,7 +315,7 @@ impl Commit {
         }
     }
 
-    /// Has the locks and intents dropped.
+    /// Asks the heads to drop this attempt's locks and intents.
     pub fn abort(self, links: &mut Links) {
         links.with_cleanup(|cleanup, links| cleanup.abort(self.id, self.parts, links));
     }

@@ -17,7 +17,7 @@ const MAX_GROUP_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Lines {
-    /// What waits in each line that has a running group.
+    /// For each line that has a running group, the transactions that wait behind it.
     waiting: BTreeMap<u64, VecDeque<Arrival>>,
     /// By the hash of a key: its line, and how often the line's running and waiting transactions name it. Never iterated.
     keys: FxHashMap<u64, (u64, usize)>,

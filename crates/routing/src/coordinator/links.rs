@@ -66,7 +66,7 @@ pub(super) enum Purpose {
     Ignored,
 }
 
-/// What gets the verdict on an item of a batch.
+/// The part of the coordinator that receives a head's verdict on one item of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Recipient {
     /// The commit of this attempt.
@@ -260,7 +260,7 @@ impl Links {
         self.batches.add((kind, self.shard_of(range)), range, recipient, fill);
     }
 
-    /// Has a head act on an attempt in some ranges of its shard.
+    /// Asks a head to carry out `action` for an attempt, in these ranges of its shard.
     pub fn resolve(&mut self, action: Action, id: AttemptId, ranges: &[RangeId], recipient: Recipient) {
         let last = *ranges.last().expect("a part has a range");
         self.add_item(BatchKind::Resolve, last, recipient, |item| Resolve::put(action, id, ranges, item));
@@ -273,12 +273,12 @@ impl Links {
         self.submit_batch(batch);
     }
 
-    /// Has a decision or a fence deleted soon.
+    /// Queues the deletion of an attempt's decision record or fence.
     pub fn forget(&mut self, id: AttemptId, range: RangeId) {
         self.batches.forget(id, (self.shard_of(range), range), self.now.instant);
     }
 
-    /// Lends the cleanup, which sends its requests through these links too.
+    /// Calls `work` with the cleanup state and these links, through which the cleanup sends its requests.
     pub fn with_cleanup(&mut self, work: impl FnOnce(&mut Cleanup, &mut Self)) {
         let mut cleanup = std::mem::take(&mut self.cleanup);
         work(&mut cleanup, self);

@@ -30,7 +30,7 @@ pub(super) type Origin = (u64, u32);
 /// Consecutive requests of a pipeline that run together.
 pub(super) type Group = SmallVec<[(Origin, RangeRequest); 1]>;
 
-/// What has submitted a pipeline, and gets its replies.
+/// The submitter of a pipeline, which receives its replies.
 #[derive(Debug)]
 pub(super) enum Owner {
     /// A session, with this ticket.

@@ -53,7 +53,7 @@ pub(super) enum ProgramState {
 /// What a coroutine is resumed with: the results from each range, or None to make it give up and return.
 type Resumption = Option<Vec<Results>>;
 
-/// What the coroutines of a coordinator are started with.
+/// The stacks and the shared state with which a coordinator starts its coroutines.
 #[derive(Default)]
 pub(super) struct Stacks {
     /// Unused stacks: the small ones (index 0), and the large ones for scripts (index 1).

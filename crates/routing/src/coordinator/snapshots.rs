@@ -27,13 +27,13 @@ use super::links::{Answer, Links, Recipient};
 use super::odds::is_deletion;
 use super::pipeline::Group;
 
-/// Under writes that spoil half of all tries, one read in 4,096 needs more.
+/// The most tries of a read without locks. If writes spoil half of all tries, one read in 4,096 exceeds it.
 const MAX_TRIES: u32 = 12;
 
 /// From this try on, a head waits for the replication of a key's last write. Before, that would delay the other reads of its batch.
 const FIRST_WAITING_TRY: u32 = 3;
 
-/// A part keeps changing if it was too young in this many tries in a row.
+/// A part counts as hot if its keys had changed too recently in this many tries in a row.
 const HOT_TRIES: u8 = 4;
 
 pub(super) type Snapshots = BTreeMap<u64, Snapshot>;
@@ -49,7 +49,7 @@ pub(super) struct Snapshot {
     streaks: SmallVec<[u8; 16]>,
     tries: u32,
     outstanding: usize,
-    /// The keys must have been unchanged since then.
+    /// The current try succeeds only if no key has changed since this instant.
     since: Instant,
     /// The part that the current try does not read again.
     kept: Option<usize>,

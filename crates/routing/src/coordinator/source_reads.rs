@@ -17,9 +17,9 @@ pub(super) type SourceReads = BTreeMap<u64, SourceRead>;
 
 #[derive(Debug)]
 pub(super) struct SourceRead {
-    /// Has one request.
+    /// The read itself, as a group of one request.
     read: Group,
-    /// Those of the destination and of the source.
+    /// The responses of the key's destination and of its source.
     responses: [Option<Response>; 2],
 }
 

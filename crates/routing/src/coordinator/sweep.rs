@@ -84,7 +84,7 @@ pub(super) struct Sweeps {
 struct Pass {
     /// The version of the table under which the pass began.
     version: u64,
-    /// By the range of each group.
+    /// The groups that take part in this pass, by their ranges.
     members: BTreeMap<RangeId, Member>,
     sources: Vec<Source>,
     /// The indexes of the sources that are to be asked next.
@@ -124,7 +124,7 @@ struct Member {
 #[derive(Debug)]
 struct Source {
     range: RangeId,
-    /// None once the range is listed to its end.
+    /// Where the listing continues. It is None once the range is listed to its end.
     cursor: Option<u64>,
     /// Whether the source must be asked again after the pulls.
     had_keys: bool,

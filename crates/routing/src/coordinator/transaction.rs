@@ -103,7 +103,7 @@ impl Member {
     }
 }
 
-/// What has come of the members that have left a transaction.
+/// The results of the members that have left a transaction.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub replies: Vec<(Member, Reply, Report)>,
@@ -114,7 +114,7 @@ pub(super) struct Outcome {
 #[derive(Debug)]
 pub(super) struct Transaction {
     number: u64,
-    /// In the order in which they run. Either all may write or none.
+    /// The clients' transactions, in the order in which they run. Either all of them may write, or none.
     members: Vec<Member>,
     has_script: bool,
     /// Since when the transaction has been waiting for the node's first dictionary, or for paused writes to resume.
@@ -160,7 +160,7 @@ enum Phase {
 struct Fetch {
     job: Job,
     copies: Copies,
-    /// How many shards have not sent theirs.
+    /// How many shards have not sent their copies yet.
     outstanding: usize,
 }
 

@@ -142,7 +142,7 @@ fn slot_of(request: &RangeRequest, dictionary: &Dictionary) -> Slot {
     slots.find(|slot| slot.range(ranges) == request.range()).unwrap_or_else(|| request.range().slots(ranges).0)
 }
 
-/// What a range holds, for error messages.
+/// Describes the keys of a range, for error messages.
 fn describe(range: RangeId, dictionary: &Dictionary) -> String {
     if let Some(database) = dictionary.pinned_database(range) {
         return format!("the keys of database {database}");

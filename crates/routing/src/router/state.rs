@@ -32,7 +32,7 @@ pub(super) enum Destination {
 }
 
 impl Destination {
-    /// None for this node.
+    /// The destination's node. It is None for this node.
     pub fn node(self) -> Option<NodeId> {
         match self {
             Self::Here => None,

@@ -6,7 +6,7 @@ use std::thread;
 use super::{PATIENCE, connect, pipeline, show, try_pipeline};
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, until};
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 
 pub const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -36,10 +36,10 @@ impl Progress {
 pub fn during_transfers(mesh: &Mesh, nodes: &[usize], work: impl FnOnce(&Progress)) -> Progress {
     let progress = Progress::default();
     thread::scope(|scope| {
-        let (_shift, bell) = BackgroundThreads::begin();
+        let (_shift, stop_signal) = BackgroundThreads::start();
         for (number, node) in nodes.iter().enumerate() {
-            let (client, bell, progress) = (connect(mesh, *node), bell.clone(), &progress);
-            scope.spawn(move || transfer(client, number, &bell, progress));
+            let (client, stop_signal, progress) = (connect(mesh, *node), stop_signal.clone(), &progress);
+            scope.spawn(move || transfer(client, number, &stop_signal, progress));
         }
         progress.wait_for_more(20);
         work(&progress);
@@ -48,8 +48,8 @@ pub fn during_transfers(mesh: &Mesh, nodes: &[usize], work: impl FnOnce(&Progres
 }
 
 /// Neighbouring clients take their keys in opposite orders. `count` gets one unit for each transfer.
-fn transfer(mut client: Client, number: usize, bell: &Bell, progress: &Progress) {
-    for round in (number / 2..).take_while(|_| !bell.has_rung()) {
+fn transfer(mut client: Client, number: usize, stop_signal: &StopSignal, progress: &Progress) {
+    for round in (number / 2..).take_while(|_| !stop_signal.is_set()) {
         let [from, to] = [number % 2, 1 - number % 2].map(|offset| ACCOUNTS[(round + offset) % ACCOUNTS.len()]);
         let lines = match round % 3 {
             0 => format!(

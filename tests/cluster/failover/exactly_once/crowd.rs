@@ -47,13 +47,13 @@ pub fn run(workers: &mut [impl Worker], faults: impl FnOnce(&Progress)) {
         has_stopped: workers.iter().map(|_| AtomicBool::new(false)).collect(),
     };
     let failures: Failures = thread::scope(|scope| {
-        let (shift, bell) = BackgroundThreads::begin();
+        let (background, stop_signal) = BackgroundThreads::start();
         let mut threads = Vec::new();
         for (number, worker) in workers.iter_mut().enumerate() {
-            let bell = bell.clone();
+            let stop_signal = stop_signal.clone();
             threads.push(scope.spawn(move || {
                 let mut result = Ok(());
-                while result.is_ok() && !bell.has_rung() {
+                while result.is_ok() && !stop_signal.is_set() {
                     result = worker.round();
                     progress.rounds[number].fetch_add(1, Ordering::Relaxed);
                 }
@@ -64,7 +64,7 @@ pub fn run(workers: &mut [impl Worker], faults: impl FnOnce(&Progress)) {
         progress.wait();
         faults(progress);
         progress.wait();
-        drop(shift);
+        drop(background);
         threads.into_iter().flat_map(|thread| thread.join().expect("no client panics")).collect()
     });
     assert_none(&failures);

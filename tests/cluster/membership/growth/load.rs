@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::task::LocalSet;
 
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 
 /// The interval at which a client sends the operations that are due.
 const TICK: Duration = Duration::from_micros(500);
@@ -70,7 +70,7 @@ struct Shared {
     latencies: Mutex<Histogram<u64>>,
     wrong: Mutex<Vec<String>>,
     moved: AtomicUsize,
-    bell: Bell,
+    stop_signal: StopSignal,
     pace: AtomicBool,
     filled: AtomicUsize,
 }
@@ -106,20 +106,20 @@ impl fmt::Display for Window {
 pub struct Load {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<()>>,
-    shift: BackgroundThreads,
+    background: BackgroundThreads,
 }
 
 impl Load {
     /// Writes every key once, as fast as possible, and waits for that. The steady load starts with [`Load::begin`].
     pub fn fill(addresses: &[String], plan: Plan) -> Self {
-        let (shift, bell) = BackgroundThreads::begin();
+        let (background, stop_signal) = BackgroundThreads::start();
         let shared = Arc::new(Shared {
             plan,
             keys: (0..plan.keys).map(|_| Key::default()).collect(),
             latencies: Mutex::new(Histogram::new_with_bounds(1, 600_000_000, 3).expect("bounds in order")),
             wrong: Mutex::default(),
             moved: AtomicUsize::new(0),
-            bell,
+            stop_signal,
             pace: AtomicBool::new(false),
             filled: AtomicUsize::new(0),
         });
@@ -130,7 +130,7 @@ impl Load {
                 LocalSet::new().block_on(&runtime, Client::new(number, shared, addresses).work());
             })
         };
-        let load = Self { clients: (0..plan.clients).map(client).collect(), shared: Arc::clone(&shared), shift };
+        let load = Self { clients: (0..plan.clients).map(client).collect(), shared: Arc::clone(&shared), background };
         crate::mesh::until("all keys are written", Duration::from_secs(300), || {
             assert!(load.clients.iter().all(|client| !client.is_finished()), "a client panicked");
             load.shared.filled.load(Ordering::Relaxed) == plan.clients
@@ -173,7 +173,7 @@ impl Load {
 
     /// Stops the load, waits for all replies and reads every key once more. Returns the errors that were not taken yet.
     pub fn end(self) -> Vec<String> {
-        drop(self.shift);
+        drop(self.background);
         self.clients.into_iter().for_each(|client| client.join().expect("a client does not panic"));
         std::mem::take(&mut *self.shared.wrong.lock().expect("the lock is not poisoned"))
     }
@@ -238,7 +238,7 @@ impl Client {
         self.each_of_its_keys(true).await;
         self.state.borrow_mut().latencies.clear();
         self.shared.filled.fetch_add(1, Ordering::Relaxed);
-        while !self.shared.pace.load(Ordering::Relaxed) && !self.shared.bell.has_rung() {
+        while !self.shared.pace.load(Ordering::Relaxed) && !self.shared.stop_signal.is_set() {
             tokio::time::sleep(TICK).await; // polling interval
         }
         self.run_at_rate().await;
@@ -262,7 +262,7 @@ impl Client {
         let Plan { keys, rate, clients, .. } = self.shared.plan;
         let each = Duration::from_secs(1) * clients as u32 / (2 * rate);
         let mut due = Instant::now();
-        while !self.shared.bell.has_rung() {
+        while !self.shared.stop_signal.is_set() {
             let now = Instant::now();
             while due <= now {
                 let writes = self.random.gen_ratio(1, 2);

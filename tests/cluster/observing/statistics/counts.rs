@@ -68,11 +68,11 @@ fn an_mget_that_falls_back_to_locks_counts_its_hits_once() {
     expect(&mut reader, &[(&write_all_keys, "OK")]);
     reset_stats(&mesh);
     std::thread::scope(|scope| {
-        let (_shift, bell) = BackgroundThreads::begin();
+        let (_shift, stop_signal) = BackgroundThreads::start();
         let mut writer = connect(&mesh.nodes[1].client, 0);
         // The keys keep changing, so a read without locks finds no time at which all held their values.
         scope.spawn(move || {
-            while !bell.has_rung() {
+            while !stop_signal.is_set() {
                 pipeline(&mut writer, keys_to_set());
             }
         });

@@ -14,7 +14,7 @@ use crate::commands::cross_range::loads::write_all;
 use crate::commands::cross_range::{connect, expect, pipeline, plan, start};
 use crate::mesh::{Mesh, until_every};
 use crate::observing::events::{ask_json, history};
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 use crate::values::Noise;
 
 const TIME_TO_LEARN: Duration = Duration::from_secs(30);
@@ -31,15 +31,15 @@ fn run_job(client: &mut Client, queue: &str, job: u64, done: u64) {
     expect(client, &[(&enqueue, "[1 1]"), (&finish, &format!("[{job} 1 {done}]"))]);
 }
 
-fn run_queue(mut client: Client, queue: &str, bell: &Bell) {
-    for job in (1_u64..).take_while(|_| !bell.has_rung()) {
+fn run_queue(mut client: Client, queue: &str, stop_signal: &StopSignal) {
+    for job in (1_u64..).take_while(|_| !stop_signal.is_set()) {
         run_job(&mut client, queue, job, job);
         thread::sleep(PAUSE); // deliberate delay: a steady load
     }
 }
 
-fn run_cache(mut client: Client, bell: &Bell) {
-    for round in (0_u64..).take_while(|_| !bell.has_rung()) {
+fn run_cache(mut client: Client, stop_signal: &StopSignal) {
+    for round in (0_u64..).take_while(|_| !stop_signal.is_set()) {
         let keys = format!("cache:user:{round} cache:page:home cache:page:{round}");
         let lines =
             format!("SET cache:user:{round} a;SET cache:page:home b;GET cache:user:{round};MGET {keys};DEL {keys}");
@@ -85,10 +85,10 @@ fn outgrow(mesh: &Mesh) {
 #[test]
 fn a_queue_is_grouped_until_it_outgrows_its_bound_and_a_cache_never() {
     let mesh = start(small_memory_plan().with("KEYVAL__GROUPS__AUTO", "true"));
-    let (shift, bell) = BackgroundThreads::begin();
+    let (background, stop_signal) = BackgroundThreads::start();
     thread::scope(|scope| {
-        scope.spawn(|| run_cache(connect(&mesh, 1), &bell));
-        scope.spawn(|| run_queue(connect(&mesh, 2), "mail", &bell));
+        scope.spawn(|| run_cache(connect(&mesh, 1), &stop_signal));
+        scope.spawn(|| run_queue(connect(&mesh, 2), "mail", &stop_signal));
         let took = until_every(4 * LIST_INTERVAL, "the queue has a group", TIME_TO_LEARN, || {
             list(&mesh, 0).is_some_and(|groups| !groups.is_empty())
         });
@@ -102,7 +102,7 @@ fn a_queue_is_grouped_until_it_outgrows_its_bound_and_a_cache_never() {
                     .all(|key| group_of(&mesh, key) == groups[0]["name"])
         });
         outgrow(&mesh);
-        drop(shift);
+        drop(background);
     });
     let events = group_events(&mesh);
     assert!(events.contains("may hold") && !events.contains("cache:"), "{events}");
@@ -111,9 +111,9 @@ fn a_queue_is_grouped_until_it_outgrows_its_bound_and_a_cache_never() {
 }
 
 /// Reads a user and a product in one transaction, and a hundred of them without one.
-fn run_shop(mut client: Client, bell: &Bell) {
+fn run_shop(mut client: Client, stop_signal: &StopSignal) {
     let reads: Vec<String> = (0..50).map(|number| format!("GET user:{number};GET product:{number}")).collect();
-    for number in (0..50).cycle().take_while(|_| !bell.has_rung()) {
+    for number in (0..50).cycle().take_while(|_| !stop_signal.is_set()) {
         pipeline(&mut client, &format!("{};MULTI;GET user:{number};GET product:{number};EXEC", reads.join(";")));
         thread::sleep(3 * PAUSE); // deliberate delay: a steady load
     }
@@ -123,17 +123,17 @@ fn run_shop(mut client: Client, bell: &Bell) {
 fn caches_stay_spread_beside_a_queue_and_under_a_few_transactions() {
     let mesh = start(plan(3, 1).with("KEYVAL__GROUPS__AUTO", "true"));
     write_all(&mut connect(&mesh, 0), (0..2_000).map(|number| format!("SET myapp:cache:{number} v")));
-    let (shift, bell) = BackgroundThreads::begin();
+    let (background, stop_signal) = BackgroundThreads::start();
     thread::scope(|scope| {
-        scope.spawn(|| run_shop(connect(&mesh, 1), &bell));
-        scope.spawn(|| run_queue(connect(&mesh, 2), "myapp", &bell));
+        scope.spawn(|| run_shop(connect(&mesh, 1), &stop_signal));
+        scope.spawn(|| run_queue(connect(&mesh, 2), "myapp", &stop_signal));
         until_grouped(&mesh, &["myapp"]);
         // The shop has no keys, so only the sample of its plain commands speaks against a group.
         until_every(4 * LIST_INTERVAL, "the shop is refused", PATIENCE, || {
             let report = ask_json(&mesh, 0, &["MESH", "GROUP", "LIST"]);
             report["ungrouped"].to_string().contains("do not pay for gathering")
         });
-        drop(shift);
+        drop(background);
     });
     for key in ["user:1", "product:1", "myapp:cache:1"] {
         assert_eq!(group_of(&mesh, key), Value::Null, "{key}");
@@ -144,17 +144,17 @@ fn caches_stay_spread_beside_a_queue_and_under_a_few_transactions() {
 fn the_queues_of_many_tenants_share_one_group() {
     const TENANTS: u64 = 200;
     let mesh = start(plan(3, 1).with("KEYVAL__GROUPS__AUTO", "true"));
-    let (shift, bell) = BackgroundThreads::begin();
+    let (background, stop_signal) = BackgroundThreads::start();
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut client = connect(&mesh, 1);
-            for job in (0..).take_while(|_| !bell.has_rung()) {
+            for job in (0..).take_while(|_| !stop_signal.is_set()) {
                 run_job(&mut client, &format!("queues:tenant{}", job % TENANTS), job, job / TENANTS + 1);
                 thread::sleep(PAUSE); // deliberate delay: a steady load
             }
         });
         until_grouped(&mesh, &["queues:tenant0", "queues:tenant100", "queues:tenant199"]);
-        drop(shift);
+        drop(background);
     });
     assert_eq!(list(&mesh, 0).map(|groups| groups.len()), Some(1));
 }
@@ -163,11 +163,11 @@ fn the_queues_of_many_tenants_share_one_group() {
 fn a_backlog_above_the_bound_keeps_its_group() {
     let mesh = start(small_memory_plan().with("KEYVAL__GROUPS__AUTO", "true"));
     let learn = |queue: &str| {
-        let (shift, bell) = BackgroundThreads::begin();
+        let (background, stop_signal) = BackgroundThreads::start();
         thread::scope(|scope| {
-            scope.spawn(|| run_queue(connect(&mesh, 2), queue, &bell));
+            scope.spawn(|| run_queue(connect(&mesh, 2), queue, &stop_signal));
             until_grouped(&mesh, &[queue]);
-            drop(shift);
+            drop(background);
         });
     };
     learn("mail");

@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::commands::cross_range::loads::texts;
 use crate::commands::cross_range::{connect, expect, pipeline};
 use crate::mesh::{Mesh, until};
-use crate::support::background_threads::{BackgroundThreads, Bell};
+use crate::support::background_threads::{BackgroundThreads, StopSignal};
 
 const WRITERS: usize = 3;
 
@@ -36,18 +36,18 @@ impl Progress {
 
 /// Runs `work` while clients on all three nodes increment, push, block, run transactions and list the `kept` unchanging keys.
 pub fn during_traffic(mesh: &Mesh, kept: usize, work: impl FnOnce(&Progress)) {
-    let (progress, (shift, bell)) = (Progress::default(), BackgroundThreads::begin());
+    let (progress, (background, stop_signal)) = (Progress::default(), BackgroundThreads::start());
     thread::scope(|scope| {
-        let (rounds, bell) = (&progress.0, &bell);
+        let (rounds, stop_signal) = (&progress.0, &stop_signal);
         for (writer, rounds) in rounds.iter().enumerate().take(WRITERS) {
-            scope.spawn(move || write(connect(mesh, writer), writer, bell, rounds));
+            scope.spawn(move || write(connect(mesh, writer), writer, stop_signal, rounds));
         }
         scope.spawn(move || consume(connect(mesh, 1), &rounds[WRITERS]));
-        scope.spawn(move || list_keys(connect(mesh, 2), kept, bell, &rounds[WRITERS + 1]));
+        scope.spawn(move || list_keys(connect(mesh, 2), kept, stop_signal, &rounds[WRITERS + 1]));
         progress.wait_for_all();
         work(&progress);
         progress.wait_for_all();
-        drop(shift);
+        drop(background);
     });
     let rounds = progress.rounds();
     assert_eq!(rounds[WRITERS], rounds[0], "the consumer has every job");
@@ -56,12 +56,12 @@ pub fn during_traffic(mesh: &Mesh, kept: usize, work: impl FnOnce(&Progress)) {
 }
 
 /// Writer 0 also produces the consumer's jobs.
-fn write(mut client: Client, writer: usize, bell: &Bell, rounds: &AtomicUsize) {
+fn write(mut client: Client, writer: usize, stop_signal: &StopSignal, rounds: &AtomicUsize) {
     let lines = format!(
         "INCR app:count:{writer};RPUSH app:list:{writer} x;MULTI;INCR app:inside:{writer};INCR outside:{writer};EXEC;\
          GET app:count:{writer}"
     );
-    for round in (1..).take_while(|_| !bell.has_rung()) {
+    for round in (1..).take_while(|_| !stop_signal.is_set()) {
         assert_eq!(pipeline(&mut client, &lines), format!("{round} {round} [{round} {round}] {round}"));
         assert_counts(&mut client, "INCR app:total");
         if writer == 0 {
@@ -93,8 +93,8 @@ fn consume(mut client: Client, rounds: &AtomicUsize) {
     }
 }
 
-fn list_keys(mut client: Client, kept: usize, bell: &Bell, rounds: &AtomicUsize) {
-    while !bell.has_rung() {
+fn list_keys(mut client: Client, kept: usize, stop_signal: &StopSignal, rounds: &AtomicUsize) {
+    while !stop_signal.is_set() {
         assert_eq!(scan(&mut client, "app:kept:*").len(), kept, "SCAN finds every key");
         let listed = client.ask(&["KEYS", "app:kept:*"]).expect("a reply");
         assert_eq!(texts(&listed).len(), kept, "KEYS lists each key once");

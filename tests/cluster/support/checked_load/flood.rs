@@ -28,7 +28,7 @@ const READ: usize = 500;
 
 /// The running writers.
 pub struct Flood {
-    shift: BackgroundThreads,
+    background: BackgroundThreads,
     acknowledged: Arc<AtomicU64>,
     writers: Vec<JoinHandle<Vec<u64>>>,
 }
@@ -37,14 +37,15 @@ impl Flood {
     /// Starts the writers.
     pub fn begin(mesh: &Mesh) -> Self {
         let route = Arc::new(route(mesh));
-        let (shift, bell) = BackgroundThreads::begin();
+        let (background, stop_signal) = BackgroundThreads::start();
         let acknowledged = Arc::new(AtomicU64::new(0));
         let writers = (0..WRITERS).map(|writer| {
-            let (route, bell, acknowledged) = (Arc::clone(&route), bell.clone(), Arc::clone(&acknowledged));
+            let (route, stop_signal, acknowledged) =
+                (Arc::clone(&route), stop_signal.clone(), Arc::clone(&acknowledged));
             thread::spawn(move || {
                 let mut state = Writer { route, connections: BTreeMap::new(), kept: Vec::new() };
                 let mut next = writer << 32;
-                while !bell.has_rung() {
+                while !stop_signal.is_set() {
                     let before = state.kept.len();
                     state.write_batch(next..next + PIPELINE);
                     next += PIPELINE;
@@ -54,7 +55,7 @@ impl Flood {
             })
         });
         let writers = writers.collect();
-        Self { shift, acknowledged, writers }
+        Self { background, acknowledged, writers }
     }
 
     /// Waits until `more` further writes have been acknowledged.
@@ -65,7 +66,7 @@ impl Flood {
 
     /// Stops the writers. Returns the numbers of the acknowledged writes.
     pub fn end(self) -> Vec<u64> {
-        drop(self.shift);
+        drop(self.background);
         self.writers.into_iter().flat_map(|writer| writer.join().expect("a writer does not panic")).collect()
     }
 }

@@ -86,10 +86,10 @@ fn check_copies(program: &Path, source: &Mesh, release: Release) {
     }
 
     let mirror = thread::scope(|scope| {
-        let (_shift, bell) = BackgroundThreads::begin();
+        let (_shift, stop_signal) = BackgroundThreads::start();
         scope.spawn(move || {
             let client = &mut connect(source);
-            for round in (1..).take_while(|_| !bell.has_rung()) {
+            for round in (1..).take_while(|_| !stop_signal.is_set()) {
                 play_round(client, release, round);
                 thread::sleep(Duration::from_millis(50)); // deliberate delay: it bounds the rate
             }

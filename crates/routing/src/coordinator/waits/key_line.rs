@@ -70,7 +70,7 @@ pub(super) struct KeyLine {
     claims: Claims,
     turn: Option<Turn>,
     registration: Option<Registration>,
-    /// When the first unconfirmed client needs a look.
+    /// When the line must next check its key, for the first client that is not confirmed yet.
     look_at: Option<Instant>,
     retry_at: Option<Instant>,
     /// The consumers that were reported to the stream, and until when that counts.
@@ -95,7 +95,7 @@ struct Turn {
 struct Registration {
     waiter: WaiterId,
     range: RangeId,
-    /// While a `Join` is under way: the first arrival after it was sent.
+    /// Present while a `Join` is unanswered. It is the number of the first client to arrive after that was sent.
     joining: Option<Arrival>,
     is_awaiting: bool,
     /// How many `Await`s have ended without a turn.
@@ -124,7 +124,7 @@ impl KeyLine {
         }
     }
 
-    /// Asks for a look no later than `at`.
+    /// Makes the line check its key no later than `at`.
     pub fn look_by(&mut self, at: Instant) {
         self.look_at = Some(self.look_at.map_or(at, |earlier| earlier.min(at)));
     }

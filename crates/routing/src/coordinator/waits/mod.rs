@@ -40,7 +40,7 @@ const MAX_LOOK_DELAY: Duration = Duration::from_millis(500);
 /// A sequence number that orders the clients by their arrival.
 type Arrival = u64;
 
-/// What a line needs to know of the clients when it looks at its key.
+/// The arrival numbers that a line needs when it checks its key.
 #[derive(Clone, Copy, Debug)]
 struct Arrivals {
     /// The line's first waiting client, or else the next to arrive.
@@ -285,7 +285,7 @@ impl Waits {
         }
     }
 
-    /// Has a waiting client try its command, because of the key of line `cause`.
+    /// Makes a waiting client try its command, because the key of line `cause` may have an element.
     fn wake(&mut self, arrival: Arrival, cause: u64) {
         let client = self.clients.get_mut(&arrival).expect("a line holds clients");
         client.lines.iter().for_each(|(id, _)| _ = self.lines.edit(*id).waiting.remove(&arrival));
@@ -365,7 +365,7 @@ impl Waits {
         }
     }
 
-    /// Updates the supplies from the result of a try.
+    /// Updates from a try's result how many elements each of the tried lines expects its key to have.
     fn note_result(&mut self, arrival: Arrival, tried: &[u64], result: &Reply) {
         let client = &self.clients[&arrival];
         let popped = if let Reply::Array(items) = result { items.first().filter(|_| client.is_pop) } else { None };

@@ -46,7 +46,7 @@ pub enum RawInput {
     Submit(RawLists),
     /// The replies to a message, from a peer or else from a store of this node.
     Replies(Option<NodeId>, BatchReplies),
-    /// What this node's own replica has for a write that was sent to its head.
+    /// This node's own replica has the reply to a write that was sent to its head.
     FromTail(TailReply),
     /// The worker's own connection to a node broke. It carries raw commands, but no requests.
     LinkDown(NodeId),
@@ -65,7 +65,7 @@ pub enum RawEffect {
     InvalidReplies(NodeId),
 }
 
-/// What the router keeps for raw commands, besides the messages in `Router::sent`.
+/// The router's state for raw commands, apart from the messages in `Router::sent`.
 #[derive(Debug, Default)]
 pub(super) struct RawState {
     block: BytesMut,
@@ -79,7 +79,7 @@ pub(super) struct RawState {
 /// A message of raw commands that awaits its replies.
 #[derive(Debug)]
 pub(super) struct RawMessage {
-    /// Never empty. All have the same `sharing_key`.
+    /// The connections' commands. There is at least one list, and all have the same `sharing_key`.
     lists: RawLists,
     /// Present if the message has writes, and the mesh numbers them.
     numbering: Option<Numbering>,
@@ -330,7 +330,7 @@ impl Router {
         }
     }
 
-    /// All lists that the router has.
+    /// Iterates over all lists of raw commands that the router holds.
     fn raw_lists(&self) -> impl Iterator<Item = &RawCommands> {
         let sent = self.sent.values().filter_map(|sent| sent.raw.as_ref()).flat_map(|message| &message.lists);
         let retried = self.batches.values().filter_map(|batch| Some(&batch.retried.as_ref()?.list));

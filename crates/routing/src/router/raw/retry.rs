@@ -45,7 +45,7 @@ impl Retried {
 
 impl Router {
     /// Submits the next requests of each list that is due, or returns the list if it is answered.
-    /// Returns whether any was due.
+    /// Turns the raw commands that are due for a retry into requests. Returns whether there were any.
     pub(in crate::router) fn retry_raw(&mut self, now: Instant, effects: &mut Vec<Effect>) -> bool {
         if self.raw.to_retry.is_empty() {
             return false;
