@@ -10,6 +10,9 @@ use crate::number_from_environment;
 const NODES: usize = 5;
 const MAX_ROUNDS: usize = 4;
 
+/// If packets are dropped for a second, TCP's backoff delays them for this many tenths of a second.
+const HELD_TENTHS: u64 = 15;
+
 /// How many ranges each node heads.
 fn heads(mesh: &Mesh, at: usize) -> Vec<u64> {
     let nodes = view(mesh, at, "NODES");
@@ -36,7 +39,7 @@ fn flap(cuts_commander: bool) {
         cut(&mesh, ends[1], ends[0]);
         for tenth in 1..=30 {
             thread::sleep(Duration::from_millis(100)); // deliberate delay: the rhythm of the fault
-            if tenth == 10 {
+            if tenth == HELD_TENTHS {
                 heal(&mesh);
             }
             let current = heads(&mesh, observer);
