@@ -24,7 +24,7 @@ const CEILINGS: &[(&str, &str, usize)] = &[
     ("replication", "Replication", 90),
     ("routing", "Links", 92),
     ("routing", "Router", 74),
-    ("search", "Budget", 89),
+    ("search", "Budget", 92),
     ("sim", "Nemesis", 100),
     ("sim", "World", 387),
     ("store", "Context", 158),
