@@ -171,7 +171,17 @@ fn read_at_once(
 
 #[test]
 fn many_readers_of_compressed_values_wait_for_each_other() {
-    let mesh = Mesh::of(plan(1).with("KEYVAL__CLIENT__MEMORY_LIMIT", "32MiB").with("KEYVAL__CLIENT__PARK", "60s"));
+    assert_many_readers_wait(plan(1));
+}
+
+#[test]
+fn many_readers_across_shards_wait_for_each_other() {
+    assert_many_readers_wait(plan(3).spread().hasty());
+}
+
+fn assert_many_readers_wait(plan: Plan) {
+    let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "32MiB").with("KEYVAL__CLIENT__PARK", "60s"));
+    mesh.until_settled(0, PATIENCE);
     write(&mut connect(&mesh, 0), 0..COUNT, |number| format!("SET {number} {}", job(number, 4_000)));
     let keys = |client: usize| client * 200 % COUNT..client * 200 % COUNT + 200;
     assert_grows_less(&mesh, "MGET", 64, || {

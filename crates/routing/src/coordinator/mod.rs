@@ -22,6 +22,7 @@ mod odds;
 mod parts;
 mod pipeline;
 mod program;
+mod read_window;
 mod snapshots;
 mod source_reads;
 mod steps;
@@ -52,6 +53,7 @@ use keyval_types::{Database, Instant, Now, RangeId};
 use self::lines::{Lines, Turn};
 use self::links::{Answer, Links, Purpose, Recipient, answers, decode};
 use self::pipeline::{Group, Origin, Owner, Pipeline};
+use self::read_window::ReadWindow;
 use self::snapshots::Snapshots;
 use self::source_reads::SourceReads;
 use self::sweep::{Sweeps, Task, TaskId};
@@ -94,6 +96,7 @@ pub struct Coordinator {
     lanes: [Lane; 2],
     lines: Lines,
     snapshots: Snapshots,
+    read_window: ReadWindow,
     source_reads: SourceReads,
     /// How many transactions each session has in the lines and in groups, so that most withdrawals search neither.
     sessions: BTreeMap<u64, usize>,
@@ -182,6 +185,7 @@ impl Coordinator {
             lanes: Default::default(),
             lines: Lines::default(),
             snapshots: Snapshots::new(),
+            read_window: ReadWindow::default(),
             source_reads: SourceReads::new(),
             sessions: BTreeMap::new(),
             waits: Waits::default(),
