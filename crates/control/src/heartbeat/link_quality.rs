@@ -223,14 +223,21 @@ impl Heartbeat {
                 effects.extend(is_overloaded.then(|| send(node, LivenessMessage::Overloaded)));
             }
         }
-        let checks = self.link_checks.as_mut().expect("checked above");
-        checks.doubts = doubts;
-        let slow_peers = watched.iter().copied().filter(|node| self.peers[node].link.symptom().is_some()).collect();
-        if *checks.slow_peers != slow_peers {
+        self.link_checks.as_mut().expect("checked above").doubts = doubts;
+        self.announce_slow_peers(effects);
+        effects.push(Effect::CheckData(watched));
+    }
+
+    /// Tells the stores if the set of peers with a poor link has changed.
+    fn announce_slow_peers(&mut self, effects: &mut Vec<Effect>) {
+        let poor = self.peers.iter().filter(|(node, peer)| peer.link.symptom().is_some() && self.is_watched(**node));
+        let slow_peers: BTreeSet<NodeId> = poor.map(|(node, _)| *node).collect();
+        if let Some(checks) = &mut self.link_checks
+            && *checks.slow_peers != slow_peers
+        {
             checks.slow_peers = Arc::new(slow_peers);
             effects.push(Effect::SlowPeers(Arc::clone(&checks.slow_peers)));
         }
-        effects.push(Effect::CheckData(watched));
     }
 
     /// Whether this node measures its link to a peer. In a large mesh that costs too much for all.
@@ -249,7 +256,13 @@ impl Heartbeat {
     }
 
     /// Takes what a peer's message tells about the link.
-    pub(super) fn measure_link(&mut self, now: Instant, from: NodeId, message: &LivenessMessage) {
+    pub(super) fn measure_link(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        message: &LivenessMessage,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(timing) = self.timing() else { return };
         let link = &mut self.peers.get_mut(&from).expect("the sender is a known peer").link;
         match message {
@@ -258,6 +271,7 @@ impl Heartbeat {
             LivenessMessage::Probed(id) => {
                 if let Some(round_trip) = link.on_answer(now, *id) {
                     self.compare_round_trip(from, round_trip, &timing);
+                    self.announce_slow_peers(effects);
                 }
             }
             _ => {}

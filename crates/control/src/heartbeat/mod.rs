@@ -499,7 +499,7 @@ impl Heartbeat {
             return;
         }
         let impairment = self.detect_impairment(now, from, &message);
-        self.measure_link(now, from.0, &message);
+        self.measure_link(now, from.0, &message, effects);
         match message {
             LivenessMessage::Beacon(heartbeat) => self.on_heartbeat(now, from, heartbeat, effects),
             LivenessMessage::Grant(grant) => self.on_grant(now, from, &grant, effects),

@@ -514,14 +514,14 @@ impl LeaderState {
                 NextStep::Recollect(by) => steps.ask(QueryKind::Recollect, by.into_iter(), (range, chain.epoch)),
                 NextStep::Park(head, to) => steps.park.push((range, chain.epoch, head.node, to)),
                 NextStep::CancelHandOver(change) => {
-                    cancelled.push(range);
+                    cancelled.push((range, chain.epoch));
                     steps.changes.push((Urgency::Lost, change));
                 }
             }
         }
         self.settled_ranges = settled;
         let first_pause = dictionary.settings.timing.voter_timeout();
-        cancelled.into_iter().for_each(|range| self.reports.record_park_timeout(now, range, first_pause));
+        cancelled.into_iter().for_each(|shard| self.reports.record_park_timeout(now, shard, first_pause));
         steps
     }
 

@@ -62,6 +62,8 @@ const MAX_PAUSE_FACTOR: u32 = 16;
 /// writes again. So the pause doubles, or large writes on a slow link would never arrive.
 #[derive(Debug)]
 struct ParkTimeout {
+    /// The epoch of the cancelled try.
+    epoch: Epoch,
     at: Instant,
     pause: Duration,
 }
@@ -238,9 +240,14 @@ impl ReplicaReports {
     }
 
     /// Records that a range's hand-over was cancelled because its head did not pause in time, so that the retry is delayed.
-    pub fn record_park_timeout(&mut self, now: Instant, shard: ShardId, first_pause: Duration) {
-        let doubled = self.park_timeouts.get(&shard).map_or(first_pause, |last| last.pause * 2);
-        self.park_timeouts.insert(shard, ParkTimeout { at: now, pause: doubled.min(first_pause * MAX_PAUSE_FACTOR) });
+    /// The commander comes to that conclusion again until the cancellation is committed, which counts as one timeout.
+    pub fn record_park_timeout(&mut self, now: Instant, (shard, epoch): (ShardId, Epoch), first_pause: Duration) {
+        let pause = match self.park_timeouts.get(&shard) {
+            None => first_pause,
+            Some(last) if last.epoch == epoch => last.pause,
+            Some(last) => (last.pause * 2).min(first_pause * MAX_PAUSE_FACTOR),
+        };
+        self.park_timeouts.insert(shard, ParkTimeout { epoch, at: now, pause });
     }
 
     /// Whether the range's hand-over must still wait, because its head did not pause in time for the last try.
@@ -284,5 +291,24 @@ impl ReplicaReports {
         self.copy_reports.retain(|(shard, _), reply| counts(shard, reply.epoch));
         self.queries.retain(|_, query| now.since(query.at) < patience);
         self.park_timeouts.retain(|_, last| now.since(last.at) < last.pause + patience * 2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_types::RangeId;
+
+    use super::*;
+
+    #[test]
+    fn the_pause_after_a_cancelled_hand_over_doubles_once_for_each_try() {
+        let (shard, pause) = (ShardId::from(RangeId(0)), Duration::from_secs(1));
+        let now = Instant::default();
+        let mut reports = ReplicaReports::default();
+        for (epoch, expected) in [(1, pause), (1, pause), (1, pause), (2, 2 * pause), (2, 2 * pause)] {
+            reports.record_park_timeout(now, (shard, Epoch(epoch)), pause);
+            assert!(reports.has_park_timed_out(now + expected * 3 / 4, shard));
+            assert!(!reports.has_park_timed_out(now + expected, shard), "in epoch {epoch}");
+        }
     }
 }
