@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 use super::Coordinator;
 use super::lines::MAX_GROUP_MEMBERS;
 use super::links::Links;
+use super::read_window::Reservation;
 use super::snapshots::is_snapshot;
 use super::sweep::TaskId;
 use crate::router::Effect;
@@ -51,6 +52,8 @@ pub(super) struct Pipeline {
     failed: Option<u32>,
     /// How many commands have started and are not answered yet.
     running: usize,
+    /// Present while the running commands are reads that take a part of the coordinator's read window.
+    reservation: Option<Reservation>,
     /// The replies so far, by position, unless the owner is a session. Other owners get them all at the end.
     replies: Vec<(u32, Response)>,
 }
@@ -68,6 +71,9 @@ impl Pipeline {
         let has_moved = matches!(reply.rejection(), Some(Rejection::Stale | Rejection::Relocated));
         if self.writes[place as usize] && reply.is_for_waiting() && !has_moved {
             self.failed = Some(self.failed.map_or(place, |first| place.min(first)));
+        }
+        if let Some(reservation) = &mut self.reservation {
+            reservation.on_reply(&reply);
         }
         self.running -= 1;
         self.answer(place, reply, effects);
@@ -87,7 +93,8 @@ impl Coordinator {
         debug_assert!(requests.iter().all(RangeRequest::is_spanning), "{requests:?}");
         let writes = requests.iter().map(|request| request.write).collect();
         let queued = (0..).zip(requests.into_iter().map(|request| RangeRequest { session, ..request })).collect();
-        let pipeline = Pipeline { owner, queued, writes, failed: None, running: 0, replies: Vec::new() };
+        let pipeline =
+            Pipeline { owner, queued, writes, failed: None, running: 0, reservation: None, replies: Vec::new() };
         let number = self.links.next_number();
         self.pipelines.insert(number, pipeline);
         self.advance(number);
@@ -97,7 +104,29 @@ impl Coordinator {
     fn advance(&mut self, number: u64) {
         let Some(pipeline) = self.pipelines.get_mut(&number).filter(|pipeline| pipeline.running == 0) else { return };
         pipeline.refuse_behind_failure(&mut self.links.effects);
-        if pipeline.queued.is_empty() { self.end_pipeline(number) } else { self.start_next(number) }
+        let is_done = pipeline.queued.is_empty();
+        if let Some(reservation) = pipeline.reservation.take() {
+            self.read_window.release(reservation);
+            self.start_waiting_reads();
+        }
+        if is_done { self.end_pipeline(number) } else { self.start_next(number) }
+    }
+
+    fn start_waiting_reads(&mut self) {
+        if std::mem::replace(&mut self.read_window.is_starting, true) {
+            return;
+        }
+        while let Some(reads) = self.read_window.next_admitted() {
+            self.start_reads(reads);
+        }
+        self.read_window.is_starting = false;
+    }
+
+    fn start_reads(&mut self, reads: Group) {
+        let ((number, _), _) = reads[0];
+        let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
+        pipeline.reservation = Some(self.read_window.reserve(&reads));
+        self.start_snapshot(reads);
     }
 
     fn end_pipeline(&mut self, number: u64) {
@@ -135,7 +164,12 @@ impl Coordinator {
         }
         pipeline.running = group.len();
         match first {
-            (.., true) => self.start_snapshot(group),
+            (_, false, true) => {
+                if let Some(reads) = self.read_window.admit(group) {
+                    self.start_reads(reads);
+                }
+            }
+            (_, true, true) => self.start_snapshot(group),
             _ if is_diverted => self.start_diverted(group),
             _ => self.begin_all(group),
         }

@@ -1,10 +1,12 @@
-//! Limits how many keys the reads without locks may ask for at a time.
+//! Limits how many keys reads across shards, such as `MGET`, may ask for at a time.
 //!
 //! A coordinator holds the values of a read until all its parts have arrived, and learns their size
 //! only then. So it estimates the size of a value from the last reads, and lets further reads wait
 //! while the running ones are expected to fill the window.
 
 use std::collections::VecDeque;
+
+use keyval_messages::response::Response;
 
 use super::pipeline::Group;
 
@@ -21,16 +23,33 @@ pub(super) struct ReadWindow {
     keys: usize,
     value_bytes: usize,
     waiting: VecDeque<Group>,
+    /// So many of the first waiting groups start even if the window is full.
+    overdue: usize,
+    /// Whether the waiting reads are being started. One that ends at once must not start the next.
+    pub is_starting: bool,
 }
 
 impl Default for ReadWindow {
     fn default() -> Self {
-        Self { keys: 0, value_bytes: FIRST_VALUE_BYTES, waiting: VecDeque::new() }
+        Self { keys: 0, value_bytes: FIRST_VALUE_BYTES, waiting: VecDeque::new(), overdue: 0, is_starting: false }
     }
 }
 
-fn key_count(reads: &Group) -> usize {
-    reads.iter().map(|(_, request)| request.words.len().saturating_sub(1)).sum()
+/// The part of the window that one group of reads takes, and what its replies have shown so far.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    keys: usize,
+    reply_bytes: usize,
+    has_lacked_head: bool,
+}
+
+impl Reservation {
+    pub fn on_reply(&mut self, response: &Response) {
+        self.has_lacked_head |= response.is_for_waiting();
+        if let Response::Reply(reply) = response {
+            self.reply_bytes += reply.bulk_bytes();
+        }
+    }
 }
 
 impl ReadWindow {
@@ -47,25 +66,30 @@ impl ReadWindow {
         None
     }
 
-    /// The first of the queued reads, if they may start now.
-    pub fn next_admitted(&mut self) -> Option<Group> {
-        if self.is_full() { None } else { self.waiting.pop_front() }
-    }
-
-    /// Empties the queue, whether or not the window has room.
-    pub fn take_waiting(&mut self) -> VecDeque<Group> {
-        std::mem::take(&mut self.waiting)
-    }
-
-    pub fn on_started(&mut self, reads: &Group) {
-        self.keys += key_count(reads);
+    pub fn reserve(&mut self, reads: &Group) -> Reservation {
+        let keys = reads.iter().map(|(_, request)| request.words.len().saturating_sub(1)).sum();
+        self.keys += keys;
+        Reservation { keys, reply_bytes: 0, has_lacked_head: false }
     }
 
     /// The estimate follows larger values at once, and smaller ones gradually.
-    pub fn on_finished(&mut self, reads: &Group, bytes: usize) {
-        let keys = key_count(reads);
-        self.keys -= keys;
+    pub fn release(&mut self, reservation: Reservation) {
+        self.keys -= reservation.keys;
+        let observed = reservation.reply_bytes / reservation.keys.max(1);
         let decayed = self.value_bytes - self.value_bytes / 8;
-        self.value_bytes = decayed.max(bytes / keys.max(1)).max(LEAST_VALUE_BYTES);
+        self.value_bytes = observed.max(decayed).max(LEAST_VALUE_BYTES);
+        // While a head is unreachable, each window of reads would wait for it in turn.
+        if reservation.has_lacked_head {
+            self.overdue = self.waiting.len();
+        }
+    }
+
+    /// The first of the queued reads, if they may start now.
+    pub fn next_admitted(&mut self) -> Option<Group> {
+        if self.is_full() && self.overdue == 0 {
+            return None;
+        }
+        self.overdue = self.overdue.saturating_sub(1);
+        self.waiting.pop_front()
     }
 }

@@ -49,8 +49,6 @@ pub(super) struct Snapshot {
     streaks: SmallVec<[u8; 16]>,
     tries: u32,
     outstanding: usize,
-    /// The size of the values that the first try has received.
-    bytes: usize,
     /// The current try succeeds only if no key has changed since this instant.
     since: Instant,
     /// The part that the current try does not read again.
@@ -99,7 +97,6 @@ impl Snapshot {
         self.outstanding -= 1;
         match answer {
             Ok(Verdict::Read(age, values)) => {
-                self.bytes += if self.tries == 1 { values.len() } else { 0 };
                 // The head's clock may run fast, and this node's may run slow.
                 let timing = links.timing();
                 let needed = timing.for_grantor(timing.for_grantor(links.now.instant.since(self.since)));
@@ -119,16 +116,9 @@ impl Snapshot {
 
 impl Coordinator {
     pub(super) fn start_snapshot(&mut self, reads: Group) {
-        if let Some(reads) = self.read_window.admit(reads) {
-            self.send_snapshot(reads);
-        }
-    }
-
-    fn send_snapshot(&mut self, reads: Group) {
         let Some(division) = self.links.divide(reads.iter().map(|(_, request)| request), true) else {
             return self.begin_all(reads);
         };
-        self.read_window.on_started(&reads);
         let snapshot = Snapshot {
             counts_lookups: !reads[0].1.write,
             reads,
@@ -137,7 +127,6 @@ impl Coordinator {
             division,
             tries: 0,
             outstanding: 0,
-            bytes: 0,
             since: self.links.now.instant,
             kept: None,
             has_unsettled_part: false,
@@ -165,16 +154,8 @@ impl Coordinator {
             snapshot.kept = first_young.filter(|_| snapshot.kept.is_none()).filter(may_keep);
             return snapshot.send(number, &mut self.links);
         }
-        let Snapshot { reads, mut division, error, needs_locks, counts_lookups, bytes, .. } =
+        let Snapshot { reads, mut division, error, needs_locks, counts_lookups, .. } =
             self.snapshots.remove(&number).expect("it exists");
-        self.read_window.on_finished(&reads, bytes);
-        if error.is_some() {
-            // While a head is unreachable, each window of reads would wait for it in turn.
-            self.read_window.take_waiting().into_iter().for_each(|reads| self.send_snapshot(reads));
-        }
-        while let Some(reads) = self.read_window.next_admitted() {
-            self.send_snapshot(reads);
-        }
         match error {
             Some(error) => reads.into_iter().for_each(|(origin, _)| self.complete(origin, error.clone())),
             None if needs_locks => self.begin_all(reads),
