@@ -45,8 +45,8 @@ pub(super) struct Reservation {
 
 impl Reservation {
     pub fn on_reply(&mut self, response: &Response) {
-        self.has_lacked_head |= response.is_for_waiting();
         if let Response::Reply(reply) = response {
+            self.has_lacked_head |= response.is_for_waiting();
             self.reply_bytes += reply.bulk_bytes();
         }
     }
