@@ -25,7 +25,7 @@ const COPIES: [u8; 6] = [1, 2, 2, 2, 3, 3];
 pub(super) fn draw(seed: u64, plan: &Plan, options: &Options, random: &mut ChaCha8Rng) -> World {
     let (sizes, factors): (&[usize], &[u8]) = match plan.focus {
         None => (&NODES, &COPIES),
-        // The mesh leaves the older release's feature level once each node has restarted.
+        // The other nodes must be a majority without the source and the joiner.
         Some(_) if plan.race == Some(Race::LostSource) => (&[5], &[2]),
         // A command is replicated as such only while two replicas serve, so a transfer must go to a third.
         Some(Focus::Transfers) => (&[4, 4, 5], &[2, 3, 3]),

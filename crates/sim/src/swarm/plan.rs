@@ -86,8 +86,8 @@ pub(super) enum Race {
     Succession,
     /// A head neither receives a commit nor can ask for it, until the decision could be deleted.
     LateApply,
-    /// The only serving replica is lost when its joiner has just got a complete copy. The mesh is
-    /// being upgraded and has no archive, so the range restarts empty instead of from that copy.
+    /// The only serving replica is lost when its joiner has just got a complete copy. The mesh has
+    /// no archive, so the range restarts empty if the joiner is unreachable too.
     LostSource,
 }
 
@@ -233,7 +233,6 @@ impl Plan {
             changes_spread: changes_spread(seed, spread) && (!needs_shards || one_in(2, seed ^ 0x5B4D)),
             focus: Some(focus),
             race,
-            upgrades: self.upgrades || loses_sources,
             has_sick_nodes: self.has_sick_nodes && !loses_sources,
             archiving: if loses_sources { Archiving::Off } else { self.archiving },
             shares_archive: self.shares_archive && !loses_sources,

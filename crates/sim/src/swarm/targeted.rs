@@ -68,6 +68,9 @@ impl Nemesis {
         if self.race == Some(Race::LostSource) && self.random.gen_ratio(3, 4) {
             // The joiner's acknowledgement is still on its way, so the commander cannot promote it.
             world.until(MS * 200, |world| has_complete_copy(world, joiner, range));
+            if self.random.gen_ratio(2, 3) {
+                self.miss_a_restart(world, joiner);
+            }
             self.restart_quickly(world, source);
             return Some(());
         }
@@ -96,6 +99,17 @@ impl Nemesis {
         // Provoke writes now, to check that the fault does not lose them.
         world.wake_clients();
         Some(())
+    }
+
+    /// Pauses a joiner for so long that its shard restarts without its copy. It learns of that only
+    /// after the commander has let it join again, so that it still has the copy then.
+    fn miss_a_restart(&mut self, world: &mut World, joiner: Host) {
+        let timeout = world.current_settings().timing.failure_timeout;
+        let pause = between(&mut self.random, (timeout * 2, timeout * 3));
+        let lag = between(&mut self.random, (timeout, timeout * 3));
+        world.stall(joiner, MachineId::Election, pause + lag);
+        world.pause(joiner);
+        self.undo.push((world.now() + pause, Undo::Resume(joiner)));
     }
 
     /// Waits for a replica transfer, preferably of a range that clients use. Half the time it provokes one with a restart.
