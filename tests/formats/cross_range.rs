@@ -9,7 +9,7 @@ use keyval_engine::commands::cross_range::batch::{
 };
 use keyval_engine::commands::cross_range::{
     Copies, Division, Draft, IntentHeader, Job, Layout, Page, ParticipantReply, ParticipantRequest, Participants, Plan,
-    RangeStep, StepResult, StoredIntent,
+    RangeStep as Step, StepResult, StoredIntent,
 };
 use keyval_engine::commands::scripting::{ScriptLimits, Scripting};
 use keyval_engine::commands::{ChangeLog, KeyMap};
@@ -45,7 +45,7 @@ fn requests_and_replies_keep_their_bytes() {
         Renew(ID),
         Validate(ID, TOKEN),
     );
-    let steps = variants!(RangeStep:
+    let steps = variants!(Step:
         Command { arguments: vec!["GET".into(), KEY], needs_memory: true, is_scripted: false },
         Probe(vec!["SCARD".into(), KEY]),
         Unchanged(KEY, TOKEN),

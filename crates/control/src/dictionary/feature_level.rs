@@ -238,8 +238,8 @@ mod tests {
     #[test]
     fn the_previous_release_is_a_peer_only_at_its_own_level() {
         let allowed =
-            |level| base_mesh([1; 3]).with_feature_level(FeatureLevel(level)).allowed_protocol_versions((13, 14));
-        assert_eq!([1, 10, 11, 12].map(allowed), [(14, 14), (14, 14), (13, 14), (14, 14)]);
+            |level| base_mesh([1; 3]).with_feature_level(FeatureLevel(level)).allowed_protocol_versions((14, 15));
+        assert_eq!([1, 11, 12, 13].map(allowed), [(15, 15), (15, 15), (14, 15), (15, 15)]);
     }
 
     #[test]
