@@ -146,7 +146,7 @@ fn no_type_gains_functions_that_can_change_it() {
 fn replication_consists_of_small_parts_with_private_state() {
     let counts = Census::of("crates/replication/src").counts;
     let Counts { fields, methods, mutators, .. } = counts["Replication"];
-    println!("Replication has {fields} fields and {methods} methods, and {mutators} functions can change it");
+    eprintln!("Replication has {fields} fields and {methods} methods, and {mutators} functions can change it");
     assert!(
         fields <= 12 && methods <= 140 && mutators <= 105,
         "{fields} fields, {methods} methods, {mutators} mutators"
