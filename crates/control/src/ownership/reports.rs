@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn the_pause_after_a_cancelled_hand_over_doubles_once_for_each_try() {
-        let (shard, pause) = (ShardId::starting_at(RangeId(0)), Duration::from_secs(1));
+        let shard = ShardId::starting_at(RangeId(0));
+        let pause = Duration::from_secs(1);
         let now = Instant::default();
         let mut reports = ReplicaReports::default();
         for (epoch, expected) in [(1, pause), (1, pause), (1, pause), (2, 2 * pause), (2, 2 * pause)] {

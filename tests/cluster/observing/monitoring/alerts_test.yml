@@ -1,5 +1,5 @@
 # Unit tests of the alert rules, for `promtool test rules`.
-rule_files: [../../../config/monitoring/alerts.yml]
+rule_files: [../../../../config/monitoring/alerts.yml]
 evaluation_interval: 15s
 tests:
   - name: a node that is cut off is no outage
