@@ -46,7 +46,7 @@ impl Server {
         if let Some((id, group)) = user {
             chown(directory.path(), Some(id), Some(group)).expect("root can change the owner");
         }
-        let mut server = Self { directory, programs, user, port: free_port(), process: None };
+        let mut server = Self { directory, programs, user, port: 0, process: None };
         let made = server
             .command("initdb")
             .args(["-U", "keyval", "-A", "trust", "--no-sync", "-E", "UTF8", "--no-locale"])
@@ -57,7 +57,12 @@ impl Server {
         server.write_file("server.crt", &certified.cert.pem());
         server.write_file("server.key", &certified.signing_key.serialize_pem());
         server.write_file("postgresql.auto.conf", "ssl = on\n");
-        server.resume();
+        // Another process may take a free port before the server binds it.
+        let has_started = (0..3).any(|_| {
+            server.port = free_port();
+            server.launch()
+        });
+        assert!(has_started, "PostgreSQL exits at its start");
         Some(server)
     }
 
@@ -183,15 +188,26 @@ impl Server {
 
     /// Starts the stopped server on its existing data.
     pub fn resume(&mut self) {
+        assert!(self.launch(), "PostgreSQL exits at its start");
+    }
+
+    /// Starts the process, and waits until it accepts connections. Returns false if it exits instead.
+    fn launch(&mut self) -> bool {
         let log = fs::File::create(self.directory.path().with_extension("log")).expect("room for a log");
         let port = self.port.to_string();
         let mut command = self.command("postgres");
         command.args(["-h", HOST, "-p", &port, "-k"]).arg(self.socket_directory()).stdout(Stdio::null()).stderr(log);
-        self.process = Some(command.spawn().expect("it is installed"));
+        let process = self.process.insert(command.spawn().expect("it is installed"));
+        let mut has_exited = false;
         wait_until("PostgreSQL accepts connections", || {
+            has_exited = process.try_wait().is_ok_and(|status| status.is_some());
+            // On the port, another test's server might answer.
             let mut ask = Command::new(self.programs.join("pg_isready"));
-            ask.args(["-q", "-h", HOST, "-p", &port]).status().is_ok_and(|answer| answer.success())
+            ask.args(["-q", "-p", &port, "-h"]).arg(self.directory.path());
+            has_exited || ask.status().is_ok_and(|answer| answer.success())
         });
+        self.process.take_if(|_| has_exited);
+        !has_exited
     }
 
     fn command(&self, program: &str) -> Command {
