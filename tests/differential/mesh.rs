@@ -98,7 +98,9 @@ impl Mesh {
     fn is_ready(&self, node: usize) -> bool {
         let output = self.ctl(node, "status");
         let Ok(status) = serde_json::from_slice::<serde_json::Value>(&output.stdout) else { return false };
-        output.status.success() && status["nodes"]["up"] == self.nodes.len() && status["ranges"]["loading"] == 0
+        // A head that still has to move would send null invalidations, and delay commands.
+        let is_settled = status["ranges"]["loading"] == 0 && status["progress"].is_null();
+        output.status.success() && status["nodes"]["up"] == self.nodes.len() && is_settled
     }
 
     /// Returns a function that tells whether the mesh is one shard, or None while that is changing.

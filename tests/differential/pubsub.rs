@@ -70,12 +70,13 @@ fn an_invalidation_precedes_a_job_that_was_queued_after_its_write() {
             let mut producer = mesh.connect(round / NODES % NODES);
             worker.reset(true);
             worker.call("CLIENT TRACKING ON");
-            worker.call(&format!("GET k{round}"));
+            worker.send(&[command(&format!("GET k{round}"))]);
+            drain(&mut worker);
             let pop = command(&format!("BLPOP jobs{round} 0"));
             worker.send(std::slice::from_ref(&pop));
             let writes = [format!("SET k{round} new"), format!("LPUSH jobs{round} job")];
             producer.pipeline(&writes.map(|line| command(&line)));
-            // While a new mesh moves its heads, null invalidations arrive too.
+            // A head that moves causes null invalidations too.
             let mut invalidations = Vec::new();
             let job = loop {
                 let value = worker.receive(&pop);

@@ -1,4 +1,7 @@
-"""Reads keys through redis-py's client-side cache. tests/cluster/clients/programs/client_cache.rs describes the interface."""
+"""Reads keys through redis-py's client-side cache.
+
+tests/cluster/clients/programs/client_cache.rs describes the interface.
+"""
 
 import os
 import sys
