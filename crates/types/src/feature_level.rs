@@ -188,6 +188,22 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const MARKED_ARCHIVES: Self = Self::SLOW_DISKS;
 
+    /// Part of level 13: a request on all keys may cover ranges of a shard that are not consecutive.
+    #[doc(hidden)]
+    pub const SHARD_RUNS: Self = Self::SLOW_DISKS;
+
+    /// Part of level 13: the nodes of a large mesh ask each other to watch the links that are in use.
+    #[doc(hidden)]
+    pub const WATCHED_LINKS: Self = Self::SLOW_DISKS;
+
+    /// Part of level 13: replicas keep the reply to a pop until its sender gives up, so any node may send one.
+    #[doc(hidden)]
+    pub const FORWARDED_POPS: Self = Self::SLOW_DISKS;
+
+    /// Part of level 13: a coordinator may ask for a small collection whole, with its names in one string.
+    #[doc(hidden)]
+    pub const WHOLE_OPERANDS: Self = Self::SLOW_DISKS;
+
     /// Lets nodes report how long their disks take to sync, and lets a full copy bypass a slow replica.
     #[doc(hidden)]
     pub const SLOW_DISKS: Self = Self(13);
