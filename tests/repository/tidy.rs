@@ -199,9 +199,10 @@ fn every_sleep_is_a_polling_interval_or_a_deliberate_delay() {
 #[test]
 fn every_ignored_test_names_the_suite_that_runs_it() {
     let suites_for = |path: &Path| -> Option<&[&str]> {
-        let folders: [(&str, &[&str]); 7] = [
+        let folders: [(&str, &[&str]); 8] = [
             ("tests/cluster", &["slow: make test-long", "alone: make test-long", "upgrade: make test-long"]),
             ("tests/differential", &["slow: make test-long"]),
+            ("crates/control/src", &["model: make test-long"]),
             ("crates/routing/src", &["model: make test-long"]),
             ("crates/store/src", &["model: make test-long"]),
             ("tests/deployment", &[]),

@@ -382,6 +382,14 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         after: "arrays",
         effect: "GLIDE's search functions work in RESP3. A program that sends FT.* as a custom command gets the replies of RESP2.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_7,
+        subject: Subject::Behaviour,
+        name: "the chains of a spread mesh",
+        before: "any number",
+        after: "few per drone",
+        effect: "A mesh that has grown copies up to half of its replicas once, within placement.budget. Commands then cost less.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.

@@ -59,5 +59,5 @@ fn moves_with(dictionary: &Dictionary, changed: &Member) -> Vec<String> {
         .map(|member| Drone { node: member.node.id, weight: member.weight(), zone: member.zone().to_owned() })
         .collect();
     let ranges = dictionary.ranges().map(|(_, chain)| current_replicas(dictionary, chain)).collect();
-    describe_moves(dictionary, &place(dictionary, &drones, ranges))
+    describe_moves(dictionary, &place(dictionary, &drones, ranges, false))
 }

@@ -73,6 +73,10 @@ impl HeadSharing {
         true
     }
 
+    pub fn has_absences(&self) -> bool {
+        !self.absences.is_empty()
+    }
+
     /// Whether the plan lends heads. It then calls for no other split.
     pub fn is_active(&self) -> bool {
         self.is_active
@@ -113,10 +117,17 @@ impl HeadSharing {
         if !self.count_heads(unshared.iter().flatten()).into_iter().any(is_overloaded) {
             return None;
         }
-        let present = self.possible_heads(dictionary, plan, &shares);
-        let drone = |(node, share): (NodeId, usize)| Drone { node, weight: share as u32, zone: String::new() };
-        let input = PlacementInput { factor: shares.len(), drones: shares.into_iter().map(drone).collect(), present };
-        let heads = placement::plan_hand_overs(&input);
+        let drone =
+            |(node, share): (&NodeId, &usize)| Drone { node: *node, weight: *share as u32, zone: String::new() };
+        let hand_over = |spares_own_shards: bool| {
+            let present = self.possible_heads(dictionary, plan, &shares, spares_own_shards);
+            let drones = shares.iter().map(drone).collect();
+            placement::plan_hand_overs(&PlacementInput { factor: shares.len(), drones, present })
+        };
+        let mut heads = hand_over(true);
+        if self.count_heads(heads.iter().flatten()).into_iter().any(is_overloaded) {
+            heads = hand_over(false);
+        }
         for (((range, chain), target), head) in dictionary.ranges().zip(&mut targets).zip(heads) {
             let Some(head) = head.filter(|_| !self.names_absent(target)) else { continue };
             target.sort_by_key(|node| *node != head);
@@ -130,7 +141,13 @@ impl HeadSharing {
 
     /// The drones that may head each sharded range, the present head first. A shard that must stay
     /// whole gets only one, whose share it fits if possible.
-    fn possible_heads(&self, dictionary: &Dictionary, plan: &Plan, shares: &Counts) -> Vec<CurrentReplicas> {
+    fn possible_heads(
+        &self,
+        dictionary: &Dictionary,
+        plan: &Plan,
+        shares: &Counts,
+        spares_own_shards: bool,
+    ) -> Vec<CurrentReplicas> {
         let mut room = shares.clone();
         let sharded = dictionary.sharded_ranges();
         let mut possible = vec![CurrentReplicas::default(); dictionary.chains.len()];
@@ -142,7 +159,7 @@ impl HeadSharing {
             let mut nodes = if self.names_absent(target) { vec![head] } else { target.to_vec() };
             nodes.retain(|node| *node == head || !plan.avoidance.is_unreliable(*node));
             nodes.sort_by_key(|node| *node != head);
-            if self.must_stay_whole(plan, id, chain) {
+            if self.must_stay_whole(plan, id, chain, spares_own_shards) {
                 nodes.sort_by_key(|node| room.get(node).is_none_or(|room| *room < ranges.len()));
                 nodes.truncate(1);
                 if let Some(room) = nodes.first().and_then(|node| room.get_mut(node)) {
@@ -156,9 +173,10 @@ impl HeadSharing {
         possible
     }
 
-    fn must_stay_whole(&self, plan: &Plan, shard: ShardId, chain: &Chain) -> bool {
-        self.names_absent(plan.of_shard(shard))
-            || self.absences.iter().any(|absence| absence.keeps_shards && plan.is_own(shard, chain, absence.node))
+    fn must_stay_whole(&self, plan: &Plan, shard: ShardId, chain: &Chain, spares_own_shards: bool) -> bool {
+        let is_kept =
+            |absence: &Absence| (absence.keeps_shards || spares_own_shards) && plan.is_own(shard, chain, absence.node);
+        self.names_absent(plan.of_shard(shard)) || self.absences.iter().any(is_kept)
     }
 
     /// The plan counts on a drone that is only silent, and may return soon.

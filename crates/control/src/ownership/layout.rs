@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use keyval_messages::ownership::{Chain, ReplicaState};
 use keyval_types::{FeatureLevel, NodeId, RangeId, ShardId};
 
+use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
 
 /// The most shards in one merge. All their clients wait for the slowest of them.
@@ -31,9 +32,11 @@ pub(super) struct ShardTargets {
 }
 
 impl ShardTargets {
-    pub fn new(dictionary: &Dictionary, plan: &[Vec<NodeId>]) -> Self {
+    /// `is_calm` allows hand-overs in a spread mesh that only serve a merge.
+    pub fn new(dictionary: &Dictionary, plan: &[Vec<NodeId>], is_calm: bool) -> Self {
         if dictionary.is_packed() {
-            return Self { targets: reorderings(dictionary, plan), splits: BTreeMap::new() };
+            let shards: Vec<ShardId> = dictionary.shard_chains().map(|(shard, _)| shard).collect();
+            return Self { targets: reorderings(dictionary, &shards, &plan[0]), splits: BTreeMap::new() };
         }
         let mut this = Self::default();
         let workers = dictionary.max_workers();
@@ -56,7 +59,24 @@ impl ShardTargets {
                 this.splits.insert(id, children);
             }
         }
+        if is_calm && dictionary.settings.factor > 2 && Compatibility::of(dictionary) >= Compatibility::V0_7 {
+            this.order_followers(dictionary, plan);
+        }
         this
+    }
+
+    /// Gives the shards that have the same target and worker the same order, so that they can merge.
+    fn order_followers(&mut self, dictionary: &Dictionary, plan: &[Vec<NodeId>]) {
+        let mut alike: BTreeMap<(Vec<NodeId>, usize), Vec<ShardId>> = BTreeMap::new();
+        for (shard, chain) in dictionary.shard_chains() {
+            let target = &plan[shard.index()];
+            let has_arrived = chain.serving().count() == target.len() && chain.holders.len() == target.len();
+            if has_arrived && shard.index() < dictionary.sharded_ranges() && !self.splits.contains_key(&shard) {
+                let worker = shard.first_range().worker(dictionary.max_workers());
+                alike.entry((normalized(target), worker)).or_default().push(shard);
+            }
+        }
+        alike.iter().for_each(|((target, _), shards)| self.targets.extend(reorderings(dictionary, shards, target)));
     }
 
     /// The replicas that a shard should have next, if they differ from the plan of its first range.
@@ -196,12 +216,13 @@ impl Surplus {
 }
 
 /// Shards merge only if their replicas are in the same order, and only a hand-over changes the
-/// order. So in a packed mesh, these targets lead the other shards to the order of the largest.
-fn reorderings(dictionary: &Dictionary, plan: &[Vec<NodeId>]) -> BTreeMap<ShardId, Vec<NodeId>> {
-    let arrived = dictionary.shard_chains().filter(|(shard, chain)| is_at(chain, &plan[shard.index()]));
+/// order. So these targets lead shards with the same `target` to the order of the largest that has reached it.
+fn reorderings(dictionary: &Dictionary, shards: &[ShardId], target: &[NodeId]) -> BTreeMap<ShardId, Vec<NodeId>> {
+    let chains = || shards.iter().map(|shard| (*shard, &**dictionary.chain_of(*shard)));
+    let arrived = chains().filter(|(_, chain)| is_at(chain, target));
     let largest = arrived.max_by_key(|(shard, _)| (dictionary.shard_with(*shard).ranges().len(), Reverse(*shard)));
     let Some(order) = largest.map(|(_, chain)| nodes_of(chain)) else { return BTreeMap::new() };
-    let next_target = |(shard, chain): (ShardId, &std::sync::Arc<Chain>)| {
+    let next_target = |(shard, chain): (ShardId, &Chain)| {
         let position = |node: &NodeId| chain.holders.iter().position(|replica| replica.node == *node);
         let positions: Vec<usize> = order.iter().map(position).collect::<Option<_>>()?;
         // Each hand-over moves one replica to the front, so the order is built from its end.
@@ -210,5 +231,5 @@ fn reorderings(dictionary: &Dictionary, plan: &[Vec<NodeId>]) -> BTreeMap<ShardI
         target[..=next_head].rotate_right(1);
         Some((shard, target))
     };
-    dictionary.shard_chains().filter_map(next_target).collect()
+    chains().filter_map(next_target).collect()
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
 use crate::groups::{Affinities, Footprints};
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
@@ -28,6 +29,8 @@ pub(super) struct Plan {
     affinities: Affinities,
     /// Whether the mesh was packed at the time of planning.
     is_packed: bool,
+    /// Whether no drone was absent, restarting or avoided, so that any replica may head its shard for a moment.
+    is_calm: bool,
     /// The dictionary version against which the plan was last checked.
     version: Version,
     /// Each range's replicas at the time of planning, without those that have left it since.
@@ -92,7 +95,7 @@ impl Plan {
             return;
         }
         self.version = dictionary.version;
-        self.shards = ShardTargets::new(dictionary, &self.plan);
+        self.shards = ShardTargets::new(dictionary, &self.plan, self.is_calm);
         for ((_, chain), from) in dictionary.ranges().zip(&mut self.from) {
             from.retain(|node| chain.holders.iter().any(|replica| replica.node == *node));
         }
@@ -129,7 +132,7 @@ impl LeaderState {
         let available = self.available(&inputs.0);
         let followed = self.target.followed(dictionary);
         self.target.homes.record_absences(dictionary, &followed, |node| available.contains(&node));
-        let mut plan = self.targets(dictionary, &inputs.0);
+        let mut plan = self.targets(dictionary, &inputs.0, &avoidance);
         avoidance.apply(&mut plan, dictionary, &available);
         if dictionary.is_packed() {
             let first = plan[0].clone();
@@ -141,6 +144,7 @@ impl LeaderState {
         let from = dictionary.ranges().map(holders).collect();
         let footprints = Arc::clone(dictionary.footprints());
         let mut sharing = std::mem::take(&mut self.target.sharing);
+        let is_calm = avoidance == Avoidance::default() && inputs.2.is_empty() && !sharing.has_absences();
         self.target = Plan {
             inputs: Some(inputs),
             footprints,
@@ -148,14 +152,15 @@ impl LeaderState {
             is_packed: dictionary.is_packed(),
             version: dictionary.version,
             from,
-            shards: ShardTargets::new(dictionary, &plan),
+            shards: ShardTargets::new(dictionary, &plan, is_calm),
+            is_calm,
             plan,
             homes,
             sharing: HeadSharing::default(),
             avoidance,
         };
         if let Some(shared) = sharing.share(dictionary, &self.target) {
-            self.target.shards = ShardTargets::new(dictionary, &shared);
+            self.target.shards = ShardTargets::new(dictionary, &shared, false);
             self.target.plan = shared;
         }
         self.target.sharing = sharing;
@@ -217,7 +222,7 @@ impl LeaderState {
     }
 
     /// Plans the replicas of each range among these drones, head first.
-    fn targets(&self, dictionary: &Dictionary, drones: &[Drone]) -> Vec<Vec<NodeId>> {
+    fn targets(&self, dictionary: &Dictionary, drones: &[Drone], avoidance: &Avoidance) -> Vec<Vec<NodeId>> {
         let (factor, available) = (usize::from(dictionary.settings.factor), self.available(drones));
         let present = |(range, chain): (RangeId, &Arc<Chain>)| {
             let mut present = current_replicas(dictionary, chain);
@@ -256,7 +261,8 @@ impl LeaderState {
             }
             present
         };
-        let mut plan = place(dictionary, drones, dictionary.ranges().map(present).collect());
+        let mut plan =
+            place(dictionary, drones, dictionary.ranges().map(present).collect(), avoidance.has_poor_links());
         for ((_, chain), wanted) in dictionary.ranges().zip(&mut plan) {
             self.leave_out_restarting(chain, &available, wanted);
         }
@@ -307,13 +313,21 @@ impl LeaderState {
         let Some(leaver) = leaver else { return Ok(describe_moves(dictionary, &self.target.plan)) };
         let member = dictionary.member(leaver).ok_or_else(|| format!("no node {leaver} is on the roster"))?;
         may_drain(member, dictionary, &self.liveness)?;
-        Ok(describe_moves(dictionary, &self.targets(dictionary, &self.eligible(now, dictionary, Some(leaver)))))
+        let drones = self.eligible(now, dictionary, Some(leaver));
+        Ok(describe_moves(dictionary, &self.targets(dictionary, &drones, &self.target.avoidance)))
     }
 }
 
 /// The replicas that each range should have, head first. Without footprints, the ranges of pinned databases and key groups are
 /// balanced by count among themselves, because one of them may come to outweigh all sharded ones.
-pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<CurrentReplicas>) -> Vec<Vec<NodeId>> {
+///
+/// While the plan must avoid poor links, no range moves just to save a chain, because that might be the very chain to avoid.
+pub(crate) fn place(
+    dictionary: &Dictionary,
+    drones: &[Drone],
+    mut ranges: Vec<CurrentReplicas>,
+    has_poor_links: bool,
+) -> Vec<Vec<NodeId>> {
     let (factor, sharded) = (usize::from(dictionary.settings.factor), dictionary.sharded_ranges());
     let input = |present| PlacementInput { drones: drones.to_vec(), factor, present };
     if dictionary.is_packed() {
@@ -322,13 +336,18 @@ pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<C
         let mut plan = placement::plan_small(input(vec![most_common(&ranges)]), shard, dictionary.affinities());
         return vec![plan.remove(0); count];
     }
+    let has_shards = drones.iter().any(|drone| dictionary.workers_of(drone.node).is_some());
+    let uses_copysets = has_shards && Compatibility::of(dictionary) >= Compatibility::V0_7 && !has_poor_links;
     if !dictionary.footprints().is_unused() {
-        return placement::plan_by_load(input(ranges), sharded, dictionary.footprints(), dictionary.affinities());
+        let (footprints, affinities) = (dictionary.footprints(), dictionary.affinities());
+        return placement::plan_by_load(input(ranges), sharded, footprints, affinities, uses_copysets);
     }
     let pinned = ranges.split_off(sharded.min(ranges.len()));
-    let has_shards = drones.iter().any(|drone| dictionary.workers_of(drone.node).is_some());
-    let planner = if has_shards { placement::plan_with_few_chains } else { placement::plan };
-    let mut plan = planner(&input(ranges));
+    let mut plan = match () {
+        () if uses_copysets => placement::plan_copysets(&input(ranges)),
+        () if has_shards => placement::plan_with_few_chains(&input(ranges)),
+        () => placement::plan(&input(ranges)),
+    };
     if !pinned.is_empty() {
         plan.extend(placement::plan_small(input(pinned), sharded, dictionary.affinities()));
     }

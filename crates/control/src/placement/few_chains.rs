@@ -1,29 +1,23 @@
-//! Prefers the plan with the fewest chains, because each chain is a shard, and work on several keys
-//! costs more the more shards it spans.
+//! The placement of shards before `compatibility` 0.7.
 //!
-//! Equal drones are balanced by one chain each: a drone heads its chain, and the next drones in a
-//! circle follow it. That plan is taken only where it moves no more than [`plan`] would, as when a
-//! packed mesh spreads. So no range ever moves just to save a shard.
+//! A small mesh takes the plan of `copysets` only where that moves no more than [`plan`] would, as
+//! when a packed mesh spreads. So no range ever moves just to save a shard.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use keyval_types::NodeId;
 
-use super::{CurrentReplicas, Drone, PlacementInput, plan, sorted};
-
-/// With more drones, it matters more that many of them share the work of one that fails.
-const MAX_DRONES: usize = 8;
+use super::copysets::SMALL_MESH;
+use super::{CurrentReplicas, PlacementInput, plan, plan_copysets};
 
 /// Like [`plan`].
 pub(crate) fn plan_with_few_chains(input: &PlacementInput) -> Vec<Vec<NodeId>> {
     let usual = plan(input);
-    let chains = circle(input);
-    let distinct: BTreeSet<(Option<&NodeId>, BTreeSet<&NodeId>)> =
-        usual.iter().map(|chain| (chain.first(), chain.iter().collect())).collect();
-    if chains.is_empty() || chains.len() > MAX_DRONES || distinct.len() <= chains.len() {
+    let drones = input.drones.len();
+    if drones > SMALL_MESH || distinct_chains(&usual) <= drones {
         return usual;
     }
-    let few = assign(&input.present, &chains);
+    let few = plan_copysets(input);
     let total = |targets: &[Vec<NodeId>]| {
         let moves = input.present.iter().zip(targets).map(|(present, target)| Moves::between(present, target));
         moves.fold(Moves::default(), Moves::plus)
@@ -33,11 +27,16 @@ pub(crate) fn plan_with_few_chains(input: &PlacementInput) -> Vec<Vec<NodeId>> {
     // The two plans may round the shares differently.
     let with_rounding = |moves: usize| moves + (moves / 8).min(input.factor);
     let moves_no_more = own.copies <= with_rounding(allowed.copies) && own.heads <= with_rounding(allowed.heads);
-    if moves_no_more && is_balanced(input, &few) { few } else { usual }
+    if moves_no_more && distinct_chains(&few) <= drones && is_balanced(input, &few) { few } else { usual }
+}
+
+fn distinct_chains(targets: &[Vec<NodeId>]) -> usize {
+    let chains = targets.iter().map(|chain| (chain.first(), chain.iter().collect::<BTreeSet<_>>()));
+    chains.collect::<BTreeSet<_>>().len()
 }
 
 /// What it takes to reach a target.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Default)]
 struct Moves {
     copies: usize,
     heads: usize,
@@ -56,40 +55,6 @@ impl Moves {
     }
 }
 
-/// One chain for each drone. The zones take turns in the circle.
-fn circle(input: &PlacementInput) -> Vec<Vec<NodeId>> {
-    let mut seen: BTreeMap<String, usize> = BTreeMap::new();
-    let turn = |Drone { node, zone, .. }| {
-        let earlier = seen.entry(zone.clone()).or_default();
-        *earlier += usize::from(!zone.is_empty());
-        (*earlier, zone, node)
-    };
-    let mut order: Vec<(usize, String, NodeId)> = sorted(&input.drones).into_iter().map(turn).collect();
-    order.sort();
-    let factor = input.factor.max(1).min(order.len());
-    let chain = |first: usize| order.iter().cycle().skip(first).take(factor).map(|(.., node)| *node).collect();
-    (0..order.len()).map(chain).collect()
-}
-
-/// Divides the ranges evenly among the chains, the cheapest pairs first.
-fn assign(ranges: &[CurrentReplicas], chains: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
-    let boundary = |chain: usize| chain * ranges.len() / chains.len();
-    let mut places: Vec<usize> = (0..chains.len()).map(|chain| boundary(chain + 1) - boundary(chain)).collect();
-    let mut pairs = Vec::new();
-    for (chain, target) in chains.iter().enumerate() {
-        pairs.extend(ranges.iter().enumerate().map(|(range, present)| (Moves::between(present, target), chain, range)));
-    }
-    pairs.sort_unstable();
-    let mut targets = vec![Vec::new(); ranges.len()];
-    for (_, chain, range) in pairs {
-        if places[chain] > 0 && targets[range].is_empty() {
-            places[chain] -= 1;
-            targets[range].clone_from(&chains[chain]);
-        }
-    }
-    targets
-}
-
 /// Whether the targets meet the weights and zones, so that planning again would move nothing.
 fn is_balanced(input: &PlacementInput, targets: &[Vec<NodeId>]) -> bool {
     let reached = |target: &Vec<NodeId>| CurrentReplicas { holders: target.clone(), traces: Vec::new() };
@@ -100,6 +65,7 @@ fn is_balanced(input: &PlacementInput, targets: &[Vec<NodeId>]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::placement::Drone;
 
     fn drone(node: u64, weight: u32, zone: &str) -> Drone {
         Drone { node: NodeId(node), weight, zone: zone.into() }
@@ -111,7 +77,7 @@ mod tests {
     }
 
     fn chains(input: &PlacementInput) -> usize {
-        plan_with_few_chains(input).into_iter().collect::<BTreeSet<_>>().len()
+        distinct_chains(&plan_with_few_chains(input))
     }
 
     #[test]

@@ -9,9 +9,10 @@
 //! result, so a new commander needs no state from the old one. The `ownership` state machine decides when each move is safe.
 //!
 //! `by_load` builds on this for a mesh with large or busy key groups or pinned databases, and for heads that follow their clients.
-//! `few_chains` does for a mesh with shards.
+//! `copysets` does for a mesh with shards, or `few_chains` before `compatibility` 0.7.
 
 mod by_load;
+mod copysets;
 mod few_chains;
 mod heads;
 mod quotas;
@@ -24,6 +25,7 @@ mod tests;
 use keyval_types::NodeId;
 
 pub(crate) use by_load::{plan_by_load, plan_small};
+pub(crate) use copysets::plan_copysets;
 pub(crate) use few_chains::plan_with_few_chains;
 use quotas::{Quotas, Weights, Zones};
 use ring::Ring;

@@ -148,6 +148,45 @@ fn joins_drains_and_weights_split_move_and_merge() {
     assert_eq!(mesh.headed(3), usize::from(RANGES) / 2);
 }
 
+#[test]
+fn a_mesh_that_grows_and_shrinks_keeps_few_shards() {
+    for factor in [2, 3] {
+        let mut mesh = TestMesh::with_shards(Spread::Always, 3, factor, 1);
+        let assert_few = |mesh: &TestMesh, drones: u64| {
+            let most = if drones <= 8 { drones } else { 3 * drones };
+            assert!(shards(mesh) as u64 <= most, "{} shards on {drones} drones, factor {factor}", shards(mesh));
+        };
+        for id in 4..=12 {
+            mesh.join(id);
+            mesh.settle();
+            assert_few(&mesh, id);
+        }
+        for id in (5..=12).rev() {
+            mesh.order(mesh.commander.0, Order::Drain { node: NodeId(id - 3) });
+            mesh.run(Duration::from_secs(10));
+            mesh.settle();
+            assert_few(&mesh, id - 1);
+        }
+        assert_regrouped(&mesh, &[1, 10, 11, 12]);
+    }
+}
+
+#[test]
+fn the_heads_of_one_dead_drone_among_twelve_are_shared_within_ten_failure_timeouts() {
+    for dead in 2..=12 {
+        let dictionary = Dictionary::bootstrap(MeshId(7), MeshSettings::default(), candidate(1, 1));
+        let mut mesh = TestMesh::with_workers(dictionary.founded_with(Spread::Always), Some(1));
+        for id in 2..=12 {
+            mesh.join(id);
+            mesh.settle();
+        }
+        mesh.kill(dead);
+        mesh.run(mesh.dictionary.settings.timing.failure_timeout * 10);
+        let heads: Vec<usize> = (1..=12).map(|id| mesh.headed(id)).collect();
+        assert!(heads.iter().all(|count| 2 * count * 11 <= 3 * 1_024), "without n{dead}: {heads:?}");
+    }
+}
+
 type Fault = fn(&mut TestMesh, u64);
 
 /// Ways to fail, each with the way back.

@@ -26,6 +26,7 @@ pub(crate) fn plan_by_load(
     sharded: usize,
     footprints: &Footprints,
     affinities: &Affinities,
+    uses_copysets: bool,
 ) -> Vec<Vec<NodeId>> {
     let drones = sorted(&input.drones);
     if drones.is_empty() {
@@ -37,7 +38,8 @@ pub(crate) fn plan_by_load(
     let mut unsharded = Unsharded::new(&capacity, &ranges, footprints, affinities);
     unsharded.balance();
     let weights = room::weights(&capacity, unsharded.loads(), footprints.sharded, sharded);
-    let mut plan = Draft::new(&input, drones.clone(), &weights).complete();
+    let draft = Draft::new(&input, drones.clone(), &weights);
+    let mut plan = if uses_copysets { draft.complete_with_copysets(&weights) } else { draft.complete() };
     plan.extend(unsharded.finished());
     plan
 }

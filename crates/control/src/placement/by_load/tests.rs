@@ -26,7 +26,13 @@ impl Mesh {
         let drones = (1..=drones).map(|node| Drone { node: NodeId(node), weight: 100, zone: String::new() }).collect();
         let input = PlacementInput { drones, factor, present: vec![CurrentReplicas::default(); SHARDED] };
         let footprints = Footprints { sharded: Footprint { bytes, commands }, ..Footprints::default() };
-        Self { plan: plan(&input), drones: input.drones, factor, footprints, affinities: Affinities::new() }
+        Self {
+            plan: crate::placement::plan_copysets(&input),
+            drones: input.drones,
+            factor,
+            footprints,
+            affinities: Affinities::new(),
+        }
     }
 
     fn with(mut self, replicas: &[u64], bytes: u64, commands: u64) -> Self {
@@ -45,7 +51,7 @@ impl Mesh {
     fn planned(&self) -> Self {
         let present = self.plan.iter().map(|holders| CurrentReplicas { holders: holders.clone(), traces: Vec::new() });
         let input = PlacementInput { drones: self.drones.clone(), factor: self.factor, present: present.collect() };
-        Self { plan: plan_by_load(input, SHARDED, &self.footprints, &self.affinities), ..self.clone() }
+        Self { plan: plan_by_load(input, SHARDED, &self.footprints, &self.affinities, true), ..self.clone() }
     }
 
     fn held(&self, node: u64) -> usize {
