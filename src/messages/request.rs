@@ -38,10 +38,23 @@ pub struct RangeRequest {
     /// the form of one for a coordinator.
     #[serde(default, skip_serializing_if = "is_default")]
     pub spans_shard: bool,
-    /// For a request on all keys: the number of ranges after its own that it covers too. They are in
-    /// the same shard. Any but zero needs feature level 12.
+    /// For a request on all keys: the number of ranges after its own in its shard that it covers too.
     #[serde(default, skip_serializing_if = "is_default")]
     pub following: u16,
+    /// The [`run_digest`] of all those ranges, by which a head notices that its shard has changed. Any
+    /// but zero needs feature level 13.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub run_digest: u32,
+}
+
+/// Identifies some ranges, given in ascending order. Zero if they are consecutive.
+pub fn run_digest(ranges: impl ExactSizeIterator<Item = RangeId> + DoubleEndedIterator + Clone) -> u32 {
+    let ends = ranges.clone().next().zip(ranges.clone().next_back());
+    if ends.is_none_or(|(first, last)| usize::from(last.0 - first.0) + 1 == ranges.len()) {
+        return 0;
+    }
+    // FNV-1a.
+    ranges.fold(0x811c_9dc5_u32, |hash, range| (hash ^ u32::from(range.0)).wrapping_mul(0x0100_0193)).max(1)
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -67,6 +80,7 @@ impl RangeRequest {
             operation,
             spans_shard: false,
             following: 0,
+            run_digest: 0,
         }
     }
 

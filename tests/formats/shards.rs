@@ -44,12 +44,16 @@ fn shards_keep_their_bytes() {
     let control = variants!(ShardMessage: Seal { shard: ShardId::starting_at(RANGE), epoch: EPOCH }, Sealed { shard: ShardId::starting_at(RANGE), seal: STAMP }, Workers(4));
     let request =
         RangeRequest { spans_shard: true, ..RangeRequest::command(RANGE, vec!["DEL".into(), KEY, DATA].into(), true) };
+    let count = RangeRequest::command(RANGE, vec!["DBSIZE".into()].into(), false);
+    let run_digest = keyval_messages::request::run_digest([RANGE, RangeId(700)].into_iter());
+    let run = RangeRequest { following: 1, run_digest, ..count };
     let key = WatchedKey { range: RANGE, hash: 7, since: (EPOCH, 12), watchers: 2, exists: true };
     let watched = WatchedKeys { groups_version: 3, keys: vec![key] };
     let messages = [
         wrap(control, |message| NodeMessage::Control(ControlMessage::Shards(message))),
         case("Forward/targets", NodeMessage::Chain(forward())),
         case("Carry/spans-shard", NodeMessage::Relay(RelayMessage::Carry { id: 1, requests: vec![request] })),
+        case("Carry/run", NodeMessage::Relay(RelayMessage::Carry { id: 1, requests: vec![run] })),
         case(
             "Watches",
             NodeMessage::Watches(WatchHandover { shard: ShardId::starting_at(RANGE), epoch: EPOCH, watched }),

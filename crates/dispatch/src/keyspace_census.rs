@@ -3,6 +3,7 @@
 //! A range that does not answer keeps its last known count, so `INFO` works while a part of the mesh is down.
 
 use keyval_control::availability::Availability;
+use keyval_control::dictionary::{Dictionary, Shard};
 use keyval_control::election::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeOperation;
@@ -57,6 +58,11 @@ pub fn requests(
     counted_runs(published, head, runs).map(|(_, run)| run).filter(is_served).map(request).collect()
 }
 
+fn ranges_of(shard: &Shard, (first, following): (RangeId, u16)) -> &[RangeId] {
+    let start = shard.ranges().partition_point(|range| *range < first);
+    &shard.ranges()[start..=start + usize::from(following)]
+}
+
 impl KeyCounts {
     /// The number of a new census.
     pub fn begin(&mut self) -> u64 {
@@ -66,32 +72,48 @@ impl KeyCounts {
 
     /// Takes the reply of a range, unless it is an error or a later census has one.
     pub fn record(&mut self, census: u64, range: RangeId, reply: &Reply) {
-        self.record_run(census, (range, 0), reply);
+        self.record_ranges(census, &[range], reply);
     }
 
-    /// Like [`KeyCounts::record`], for a range and this many after it. Each gets an equal share,
-    /// which stands in for its count if the shard splits and a part of it fails.
+    /// Like [`KeyCounts::record`], for a range and this many consecutive ones after it.
     #[doc(hidden)]
+    #[deprecated(since = "0.7.0", note = "a run may have ranges that are not consecutive")]
     pub fn record_run(&mut self, census: u64, (first, following): (RangeId, u16), reply: &Reply) {
+        let ranges: Vec<RangeId> = (first.0..=first.0 + following).map(RangeId).collect();
+        self.record_ranges(census, &ranges, reply);
+    }
+
+    /// Like [`KeyCounts::record`], for the ranges of a run. Each gets an equal share, which stands in
+    /// for its count if the shard splits and a part of it fails.
+    fn record_ranges(&mut self, census: u64, run: &[RangeId], reply: &Reply) {
         let Reply::Array(counts) = reply else { return };
         let [Reply::Integer(keys), Reply::Integer(expiring)] = counts[..] else { return };
-        let start = usize::from(first.0);
-        let len = usize::from(following) + 1;
-        self.ranges.resize(self.ranges.len().max(start + len), Count::default());
-        let run = &mut self.ranges[start..][..len];
-        if run.iter().all(|known| known.census < census) {
-            let [keys, expiring, len] = [keys as u64, expiring as u64, len as u64];
-            run.fill(Count { census, keys: keys / len, expiring: expiring / len });
-            run[0].keys += keys % len;
-            run[0].expiring += expiring % len;
+        let end = usize::from(run[run.len() - 1].0) + 1;
+        self.ranges.resize(self.ranges.len().max(end), Count::default());
+        if run.iter().all(|range| self.ranges[usize::from(range.0)].census < census) {
+            let [keys, expiring, len] = [keys as u64, expiring as u64, run.len() as u64];
+            let share = Count { census, keys: keys / len, expiring: expiring / len };
+            run.iter().for_each(|range| self.ranges[usize::from(range.0)] = share);
+            let first = &mut self.ranges[usize::from(run[0].0)];
+            first.keys += keys % len;
+            first.expiring += expiring % len;
         }
+    }
+
+    /// Like [`KeyCounts::record`], for a request that [`requests`] has made by this dictionary: its range, and how many follow it.
+    #[doc(hidden)]
+    pub fn record_request(&mut self, census: u64, dictionary: &Dictionary, run: (RangeId, u16), reply: &Reply) {
+        self.record_ranges(census, ranges_of(&dictionary.shard_with(run.0), run), reply);
     }
 
     /// Replaces the node's own counts in `facts`.
     pub fn apply(&self, facts: &mut NodeStats, published: &Published, head: Option<NodeId>) {
         let mut sums = [(0, 0); Database::COUNT];
         for (number, run) in counted_runs(published, head, Runs::of(Some(&published.dictionary))) {
-            let counts = self.ranges.iter().skip(run.first.0.into()).take(run.len());
+            let shard = published.dictionary.shard_with(run.first);
+            let counts = ranges_of(&shard, (run.first, run.following))
+                .iter()
+                .filter_map(|it| self.ranges.get(usize::from(it.0)));
             sums[number] = counts.fold(sums[number], |sum, count| (sum.0 + count.keys, sum.1 + count.expiring));
         }
         facts.by_database = sums;

@@ -245,7 +245,7 @@ pub(super) fn scan(
     for run in runs.divide(ranges[from..].iter().copied().filter(|range| reach.covers(*range))) {
         index += ranges[index..].iter().take_while(|range| **range != run.first).count();
         let shares_round = !is_moving || sharded.contains(&run.first.0);
-        stops.push_back(Stop { run, start: order.cursor(index, 0), shares_round });
+        stops.push_back(Stop { run, shard: runs.shard_of(run.first), start: order.cursor(index, 0), shares_round });
         index += run.len();
     }
     // The cursor's range may have moved to another node. The scan then starts at the beginning of the next range.
@@ -255,5 +255,5 @@ pub(super) fn scan(
         let run = stops[0].run;
         return Ok(Plan::One(run.cover(RangeRequest::command(run.first, scan.to_arguments().into(), false))));
     }
-    Ok(Plan::Walk(Box::new(KeyWalk::scanning(ScanWalk::new(scan, stops, reach.skips_moved())))))
+    Ok(Plan::Walk(Box::new(KeyWalk::scanning(ScanWalk::new(scan, stops, sharded.len(), reach.skips_moved())))))
 }

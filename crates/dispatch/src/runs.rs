@@ -1,12 +1,13 @@
 //! Divides the ranges of a command on all keys into *runs*, each of which takes one request.
 //!
-//! A run is consecutive sharded ranges of one shard. So a packed mesh has one, besides its key groups
-//! and pinned databases. A head that no longer has a whole run asks for a new plan.
+//! A run is sharded ranges that follow each other in their shard, so a command takes one request for
+//! each shard, key group and pinned database. Below feature level 13 they must also be consecutive. A
+//! head that no longer has a run as it was planned asks for a new plan.
 
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::groups::Locator;
-use keyval_messages::request::RangeRequest;
-use keyval_types::RangeId;
+use keyval_messages::request::{RangeRequest, run_digest};
+use keyval_types::{FeatureLevel, RangeId, ShardId};
 
 use super::fan_out::Reach;
 
@@ -14,12 +15,14 @@ use super::fan_out::Reach;
 #[derive(Clone, Copy, Debug)]
 pub struct Runs<'a>(Option<&'a Dictionary>);
 
-/// Some consecutive ranges.
+/// Some ranges that follow each other in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     pub first: RangeId,
     /// The number of ranges after the first.
     pub following: u16,
+    /// See [`run_digest`].
+    digest: u32,
 }
 
 impl<'a> Runs<'a> {
@@ -39,26 +42,45 @@ impl<'a> Runs<'a> {
     /// The runs of a database, among the ranges within reach.
     pub(crate) fn of_database(self, locator: Locator<'_>, reach: Reach<'_>) -> Vec<Run> {
         let ids = locator.map().ids();
-        match (self.of_all_slots(), reach) {
-            (Some(run), Reach::Mesh) if ids.start == 0 && ids.len() >= run.len() => {
-                let groups = locator.groups().into_iter().flat_map(|table| table.groups()).map(|group| group.range);
-                let others = (run.following + 1..ids.end).map(RangeId).chain(groups);
-                std::iter::once(run).chain(self.divide(others)).collect()
-            }
-            _ => self.divide(locator.ranges().filter(|range| reach.covers(*range))),
-        }
+        let sharded = self.0.map_or(0, Dictionary::sharded_ranges) as u16;
+        let is_sharded = ids.start == 0 && ids.end >= sharded;
+        let whole_shards = if is_sharded { self.of_shards(reach) } else { None };
+        let Some(mut runs) = whole_shards else {
+            return self.divide(locator.ranges().filter(|range| reach.covers(*range)));
+        };
+        let groups = locator.groups().into_iter().flat_map(|table| table.groups()).map(|group| group.range);
+        runs.extend(
+            (sharded..ids.end).map(RangeId).chain(groups).filter(|range| reach.covers(*range)).map(Run::of_one),
+        );
+        runs
     }
 
-    /// The run of all sharded ranges, if they share a shard.
-    fn of_all_slots(self) -> Option<Run> {
+    /// One run for the sharded ranges of each shard within reach. None if heads might not know such runs.
+    fn of_shards(self, reach: Reach<'_>) -> Option<Vec<Run>> {
         let dictionary = self.0?;
-        let first = RangeId(0);
-        let following = dictionary.sharded_ranges().checked_sub(1)? as u16;
-        let has_all = dictionary.shard_with(first).ranges().get(usize::from(following)) == Some(&RangeId(following));
-        has_all.then_some(Run { first, following })
+        let sharded = dictionary.sharded_ranges();
+        let mut runs = Vec::new();
+        let mut left = sharded;
+        for (id, _) in dictionary.shard_chains() {
+            let shard = dictionary.shard_with(id);
+            let ranges = &shard.ranges()[..shard.ranges().partition_point(|it| usize::from(it.0) < sharded)];
+            runs.extend(reach.covers(id.first_range()).then(|| Run::of(ranges)));
+            left -= ranges.len();
+            if left == 0 {
+                break;
+            }
+        }
+        (dictionary.feature_level() >= FeatureLevel::SHARD_RUNS || runs.iter().all(|run| run.digest == 0))
+            .then_some(runs)
     }
 
-    /// The longest runs that have these ranges in their order.
+    /// The shard of a range, if a run may join it with others that are not consecutive.
+    pub(crate) fn shard_of(self, range: RangeId) -> Option<ShardId> {
+        let dictionary = self.0.filter(|it| it.feature_level() >= FeatureLevel::SHARD_RUNS)?;
+        (usize::from(range.0) < dictionary.sharded_ranges()).then(|| dictionary.shard_of(range))
+    }
+
+    /// The longest runs of consecutive ranges that have these ranges in their order.
     pub(crate) fn divide(self, ranges: impl Iterator<Item = RangeId>) -> Vec<Run> {
         let mut runs: Vec<Run> = Vec::new();
         let sharded = self.0.map_or(0, Dictionary::sharded_ranges);
@@ -68,7 +90,7 @@ impl<'a> Runs<'a> {
             let is_same_shard = shard.is_some() && shard == last_shard;
             match runs.last_mut() {
                 Some(run) if is_same_shard && run.first.0 + run.following + 1 == range.0 => run.following += 1,
-                _ => runs.push(Run { first: range, following: 0 }),
+                _ => runs.push(Run::of_one(range)),
             }
             last_shard = shard;
         });
@@ -77,6 +99,15 @@ impl<'a> Runs<'a> {
 }
 
 impl Run {
+    fn of_one(range: RangeId) -> Self {
+        Self { first: range, following: 0, digest: 0 }
+    }
+
+    /// `ranges` must follow each other in their shard.
+    pub fn of(ranges: &[RangeId]) -> Self {
+        Self { first: ranges[0], following: ranges.len() as u16 - 1, digest: run_digest(ranges.iter().copied()) }
+    }
+
     pub fn len(self) -> usize {
         usize::from(self.following) + 1
     }
@@ -84,6 +115,6 @@ impl Run {
     /// Makes a request for the first range cover the whole run.
     pub fn cover(self, request: RangeRequest) -> RangeRequest {
         debug_assert_eq!(request.range(), self.first);
-        RangeRequest { following: self.following, ..request }
+        RangeRequest { following: self.following, run_digest: self.digest, ..request }
     }
 }

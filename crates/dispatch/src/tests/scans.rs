@@ -67,7 +67,7 @@ fn a_database_with_fewer_keys_than_the_count_is_returned_in_one_call() {
 fn a_scan_of_an_empty_database_takes_few_rounds() {
     let ranges = spread(1_024, []);
     let (_, rounds) = call(ranges.len(), "SCAN 0", Reach::Mesh, |request| answer(&ranges, request));
-    assert_eq!(rounds.iter().map(Vec::len).collect::<Vec<_>>(), [64, 128, 256, 512, 64]);
+    assert_eq!(rounds.iter().map(Vec::len).collect::<Vec<_>>(), [64, 960]);
 }
 
 #[test]

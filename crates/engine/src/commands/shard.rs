@@ -43,6 +43,11 @@ pub trait Shard: Keyspaces + Debug {
     /// Whether the transaction may use all keys of a range now.
     fn open_range(&mut self, range: RangeId) -> bool;
 
+    /// The range that is so many places after `first` in the shard. There must be one.
+    fn range_after(&self, first: RangeId, index: u16) -> RangeId {
+        RangeId(first.0 + index)
+    }
+
     /// The number of keys in a range and this many after it, if nothing can keep the transaction from
     /// any of them. With None, it must open them one by one.
     fn count_open_run(&self, _first: RangeId, _following: u16) -> Option<usize> {

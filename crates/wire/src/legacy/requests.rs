@@ -142,6 +142,7 @@ pub fn decode_request(Request { range, words, write, session }: Request) -> Rang
     RangeRequest {
         to: Address::from_released(range),
         following: 0,
+        run_digest: 0,
         words,
         write,
         session,

@@ -7,6 +7,7 @@ use actix::Addr;
 use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_control::availability::commander_lease_expired;
+use keyval_control::dictionary::Dictionary;
 use keyval_dispatch::keyspace_census::{self, reports_keyspace};
 use keyval_dispatch::{Runs, Spec};
 use keyval_messages::client::CommandArgsVec;
@@ -45,7 +46,7 @@ pub(super) fn take(core: &mut Core, arguments: CommandArgsVec, context: &mut Con
     let is_lease_expired = commander_lease_expired(&core.node.health.leases.get(), core.node.now().instant);
     let head = counted_head(&core.node, core.connection.port, published);
     let requests = keyspace_census::requests(published, head, is_lease_expired, Runs::of(Some(&published.dictionary)));
-    let census = census(core.node.clone(), core.router.clone(), core.client.id, requests);
+    let census = census(core.node.clone(), core.router.clone(), core.client.id, published.dictionary.clone(), requests);
     let counted = async {
         let _ = timeout(CENSUS_TIMEOUT, census).await;
         Resume::CaughtUp(arguments)
@@ -53,7 +54,13 @@ pub(super) fn take(core: &mut Core, arguments: CommandArgsVec, context: &mut Con
     core.suspend(counted, context);
 }
 
-async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Vec<RangeRequest>) {
+async fn census(
+    node: Arc<Node>,
+    router: Addr<Router>,
+    client: u64,
+    dictionary: Arc<Dictionary>,
+    requests: Vec<RangeRequest>,
+) {
     let number = lock(&node.activity.key_counts).begin();
     let runs: Vec<_> = requests.iter().map(|request| (request.range(), request.following)).collect();
     let (reply_to, mut replies) = unbounded_channel();
@@ -61,6 +68,8 @@ async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Ve
     deliver(&router, Query { client, requests, reply_to });
     while let Some(answers) = replies.recv().await {
         let mut counts = lock(&node.activity.key_counts);
-        answers.iter().for_each(|(place, reply)| counts.record_run(number, runs[*place as usize], reply));
+        answers
+            .iter()
+            .for_each(|(place, reply)| counts.record_request(number, &dictionary, runs[*place as usize], reply));
     }
 }

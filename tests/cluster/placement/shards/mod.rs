@@ -3,6 +3,7 @@
 mod changes;
 mod costs;
 mod forecast;
+mod growth;
 mod large;
 mod memory;
 

@@ -97,7 +97,7 @@ impl<'a> Txn<'a> {
     pub(in crate::commands) fn enter_run(&mut self, index: u64) -> bool {
         match &self.ranges {
             Ranges::Shard(on) if on.following > 0 => {
-                index <= on.following.into() && self.enter_range(RangeId(on.home.0.saturating_add(index as u16)))
+                index <= on.following.into() && self.enter_range(on.shard.range_after(on.home, index as u16))
             }
             _ => index == 0,
         }

@@ -52,6 +52,10 @@ impl Executor {
         }
         // A command that may look at any key, such as `DBSIZE`, first has a batch of expired keys deleted (guard G9).
         if invocation.keyed().is_none() {
+            let digest = invocation.request.map_or(0, |pending| pending.request.run_digest);
+            if !self.ranges.has_run(home, invocation.following, digest) {
+                return reject(Rejection::Stale, replication, invocation, reply);
+            }
             self.expire_before(replication, invocation, ctx);
         }
         let (call, hint) = match invocation.operation {
@@ -239,7 +243,7 @@ impl Executor {
             (None, Some(Retry::OnOwnThread)) => {
                 return Err(Blocked::NeedsThread(self.ranges_to_lend(replication, &used, invocation, ctx)?));
             }
-            // The shard has split since the request was planned.
+            // The run cannot be used as it was planned.
             (Some(_), _) if invocation.following > 0 => Some(Rejection::Stale),
             (Some(Barrier::Moving), _) => Some(Rejection::Relocated),
             (Some(Barrier::Foreign | Barrier::Absent(_)), _) => Some(Rejection::Escaped),

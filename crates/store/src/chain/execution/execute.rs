@@ -38,7 +38,7 @@ pub(crate) struct Invocation<'a> {
     pub range: RangeId,
     /// Whether a data command may use the other ranges of the shard.
     pub spans_shard: bool,
-    /// The number of ranges after the home that a command on all keys covers too.
+    /// The number of ranges after the home in its shard that a command on all keys covers too.
     pub following: u16,
     pub writes: bool,
     /// None for a direct command.

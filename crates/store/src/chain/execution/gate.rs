@@ -172,6 +172,10 @@ impl Shard for Gate<'_> {
         self.note(checked, None).is_some()
     }
 
+    fn range_after(&self, first: RangeId, index: u16) -> RangeId {
+        self.ranges.ranges()[self.ranges.position(first) + usize::from(index)]
+    }
+
     fn count_open_run(&self, first: RangeId, following: u16) -> Option<usize> {
         let is_open =
             !self.groups.is_moving() && self.intents.is_empty() && self.held.is_none_or(HeldRequests::is_empty);

@@ -9,6 +9,7 @@ use std::ops::{Deref, DerefMut};
 use fixedbitset::FixedBitSet;
 use keyval_engine::commands::Keyspaces;
 use keyval_engine::keyspace::Keyspace;
+use keyval_messages::request::run_digest;
 use keyval_types::{Instant, RangeId, prefetch};
 
 use super::blocking::Purge;
@@ -134,11 +135,17 @@ impl Ranges {
         self.values()
     }
 
-    /// A range and this many after it. None unless the shard has them all.
+    /// A range and this many after it in the shard. None if there are fewer.
     pub fn run(&self, first: RangeId, following: u16) -> Option<&[RangeData]> {
         let start = self.position(first);
-        let run = self.all().get(start..=start + usize::from(following))?;
-        (run.last()?.id.0 - first.0 == following).then_some(run)
+        self.all().get(start..=start + usize::from(following))
+    }
+
+    /// Whether a run has the ranges that its request was planned for.
+    pub fn has_run(&self, first: RangeId, following: u16, digest: u32) -> bool {
+        let start = self.position(first);
+        let run = self.ranges().get(start..=start + usize::from(following));
+        run.is_some_and(|run| run_digest(run.iter().copied()) == digest)
     }
 
     /// The number of keys in a run, and the number of those with an expiry. None if one of its ranges
