@@ -110,6 +110,7 @@ impl Worker {
         let compressed = compression::sizes(&machine);
         stats.compressed_plain_bytes.store(compressed.plain as u64, Ordering::Relaxed);
         stats.compressed_stored_bytes.store(compressed.stored as u64, Ordering::Relaxed);
+        stats.compressible_bytes.store(compression::compressible_bytes(&machine) as u64, Ordering::Relaxed);
         let held_keys = machine.ranges().map(|range| machine.keys(range)).sum::<usize>();
         stats.held_keys.store(held_keys as u64, Ordering::Relaxed);
         let RemovedKeys { expired, evicted } = machine.removed_keys();

@@ -179,6 +179,20 @@ fn many_readers_across_shards_wait_for_each_other() {
     assert_many_readers_wait(plan(3).spread().hasty());
 }
 
+#[test]
+fn readers_that_wait_for_each_other_do_not_each_wait_for_a_lost_head() {
+    let plan = Plan::of(3, 1).spread().hasty().with("KEYVAL__CLIENT__MEMORY_LIMIT", "8MiB");
+    let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "4s").with("KEYVAL__REPLICATION__GIVE_UP", "never"));
+    mesh.until_settled(0, PATIENCE);
+    write(&mut connect(&mesh, 0), 0..200, |number| format!("SET {number} {}", job(number, 4_000)));
+    let line = format!("MGET{}", arguments(0..200, |key| key.to_string()));
+    assert!(matches!(call(&mut connect(&mesh, 0), &line), Reply::Array(_)));
+    mesh.pause(2);
+    // Only a few of these reads fit into the window, so in turns they would outlast the clients' patience.
+    read_at_once(&mesh, 0, 400, |_| line.clone(), |_, reply| assert!(matches!(reply, Reply::Error(_))));
+    mesh.resume(2);
+}
+
 fn assert_many_readers_wait(plan: Plan) {
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "32MiB").with("KEYVAL__CLIENT__PARK", "60s"));
     mesh.until_settled(0, PATIENCE);

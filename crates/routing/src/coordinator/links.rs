@@ -105,6 +105,8 @@ pub(super) struct Links {
     /// The time of the current step.
     pub now: Now,
     pub dictionary: Option<Arc<Dictionary>>,
+    /// `client.memory_limit`.
+    pub max_reply_bytes: usize,
     pub stacks: Stacks,
     /// The effects to return from the current step.
     pub effects: Vec<Effect>,
@@ -135,6 +137,7 @@ impl Links {
             config,
             now: Now::default(),
             dictionary: None,
+            max_reply_bytes: usize::MAX,
             stacks: Stacks::default(),
             effects: Vec::new(),
             has_queued_transaction: false,

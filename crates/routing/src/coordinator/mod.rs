@@ -239,6 +239,7 @@ impl Coordinator {
         self.router.set_park(limits.park);
         self.links.config.router.park = limits.park;
         self.links.config.script_limits = limits.scripts;
+        self.links.max_reply_bytes = limits.client_memory;
     }
 
     /// Updates the coordinator's own state from an input that is meant for the router.

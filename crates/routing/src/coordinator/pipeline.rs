@@ -165,7 +165,7 @@ impl Coordinator {
         pipeline.running = group.len();
         match first {
             (_, false, true) => {
-                if let Some(reads) = self.read_window.admit(group) {
+                if let Some(reads) = self.read_window.admit(self.links.now.instant, group) {
                     self.start_reads(reads);
                 }
             }

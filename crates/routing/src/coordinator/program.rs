@@ -90,6 +90,7 @@ pub(super) struct Job {
     pub now: Now,
     pub seed: u32,
     pub limits: ScriptLimits,
+    pub max_reply_bytes: usize,
     pub clock: Option<Clock>,
     pub server: Option<Arc<dyn Server>>,
     /// Whether a script's overlong time slice is blamed on the host's load, so that the attempt is repeated.
@@ -115,7 +116,7 @@ impl Job {
         scripting: &dyn Fn(Arc<Scripts>) -> Scripting,
         work: impl FnOnce(&cross_range::Job<'_>) -> T,
     ) -> T {
-        let Self { ref dictionary, now, seed, limits, clock, .. } = *self;
+        let Self { ref dictionary, now, seed, limits, max_reply_bytes, clock, .. } = *self;
         let layout = Layout {
             sharded: dictionary.sharded_ranges(),
             total: dictionary.chains.len(),
@@ -130,7 +131,7 @@ impl Job {
                 .with_users(Some(dictionary.users.clone()))
                 .with_server(self.server.clone())
         };
-        work(&cross_range::Job { layout, now, seed, limits, clock, scripting })
+        work(&cross_range::Job { layout, now, seed, limits, max_reply_bytes, clock, scripting })
     }
 }
 

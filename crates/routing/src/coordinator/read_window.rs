@@ -3,10 +3,14 @@
 //! A coordinator holds the values of a read until all its parts have arrived, and learns their size
 //! only then. So it estimates the size of a value from the last reads, and lets further reads wait
 //! while the running ones are expected to fill the window.
+//!
+//! While a head is unreachable, each window of reads would wait for it in turn. So once a read has
+//! given up on a head, the reads that need it too, and have waited for long, get the same error.
 
 use std::collections::VecDeque;
 
 use keyval_messages::response::Response;
+use keyval_types::Instant;
 
 use super::pipeline::Group;
 
@@ -22,16 +26,15 @@ pub(super) struct ReadWindow {
     /// The number of keys of the running reads.
     keys: usize,
     value_bytes: usize,
-    waiting: VecDeque<Group>,
-    /// So many of the first waiting groups start even if the window is full.
-    overdue: usize,
+    /// Each with the time of its arrival.
+    waiting: VecDeque<(Instant, Group)>,
     /// Whether the waiting reads are being started. One that ends at once must not start the next.
     pub is_starting: bool,
 }
 
 impl Default for ReadWindow {
     fn default() -> Self {
-        Self { keys: 0, value_bytes: FIRST_VALUE_BYTES, waiting: VecDeque::new(), overdue: 0, is_starting: false }
+        Self { keys: 0, value_bytes: FIRST_VALUE_BYTES, waiting: VecDeque::new(), is_starting: false }
     }
 }
 
@@ -40,13 +43,11 @@ impl Default for ReadWindow {
 pub(super) struct Reservation {
     keys: usize,
     reply_bytes: usize,
-    has_lacked_head: bool,
 }
 
 impl Reservation {
     pub fn on_reply(&mut self, response: &Response) {
         if let Response::Reply(reply) = response {
-            self.has_lacked_head |= response.is_for_waiting();
             self.reply_bytes += reply.bulk_bytes();
         }
     }
@@ -58,18 +59,18 @@ impl ReadWindow {
     }
 
     /// Returns the reads if they may start now, and otherwise queues them.
-    pub fn admit(&mut self, reads: Group) -> Option<Group> {
+    pub fn admit(&mut self, now: Instant, reads: Group) -> Option<Group> {
         if self.waiting.is_empty() && !self.is_full() {
             return Some(reads);
         }
-        self.waiting.push_back(reads);
+        self.waiting.push_back((now, reads));
         None
     }
 
     pub fn reserve(&mut self, reads: &Group) -> Reservation {
         let keys = reads.iter().map(|(_, request)| request.words.len().saturating_sub(1)).sum();
         self.keys += keys;
-        Reservation { keys, reply_bytes: 0, has_lacked_head: false }
+        Reservation { keys, reply_bytes: 0 }
     }
 
     /// The estimate follows larger values at once, and smaller ones gradually.
@@ -78,18 +79,20 @@ impl ReadWindow {
         let observed = reservation.reply_bytes / reservation.keys.max(1);
         let decayed = self.value_bytes - self.value_bytes / 8;
         self.value_bytes = observed.max(decayed).max(LEAST_VALUE_BYTES);
-        // While a head is unreachable, each window of reads would wait for it in turn.
-        if reservation.has_lacked_head {
-            self.overdue = self.waiting.len();
-        }
     }
 
     /// The first of the queued reads, if they may start now.
     pub fn next_admitted(&mut self) -> Option<Group> {
-        if self.is_full() && self.overdue == 0 {
+        if self.is_full() {
             return None;
         }
-        self.overdue = self.overdue.saturating_sub(1);
-        self.waiting.pop_front()
+        self.waiting.pop_front().map(|(_, reads)| reads)
+    }
+
+    /// Removes the queued reads that `is_overdue` selects by their arrival and their keys.
+    pub fn take_overdue(&mut self, is_overdue: impl Fn(Instant, &Group) -> bool) -> Vec<Group> {
+        let (overdue, others) = self.waiting.drain(..).partition(|(arrived, reads)| is_overdue(*arrived, reads));
+        self.waiting = others;
+        VecDeque::into_iter(overdue).map(|(_, reads)| reads).collect()
     }
 }

@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use keyval_engine::commands::cross_range::Division;
 use keyval_engine::commands::cross_range::batch::{ReadOptions, Snapshot as Item, Verdict};
+use keyval_engine::commands::signal::is_unavailable;
 use keyval_engine::commands::{Args, Call, Route, arg_list};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::request::{BatchKind, RangeRequest};
-use keyval_types::Instant;
+use keyval_types::{Instant, ShardId};
 use smallvec::{SmallVec, smallvec};
 
 use super::Coordinator;
@@ -55,8 +56,8 @@ pub(super) struct Snapshot {
     kept: Option<usize>,
     /// Whether a head has sent values in the current try that may never have been current.
     has_unsettled_part: bool,
-    /// The error of a router.
-    error: Option<Reply>,
+    /// The error of a router, and the shard that it concerns.
+    error: Option<(Reply, ShardId)>,
     needs_locks: bool,
     /// Whether the heads leave the hits and misses to this coordinator, so that a transaction does not count them again.
     counts_lookups: bool,
@@ -109,7 +110,7 @@ impl Snapshot {
                 self.needs_locks |= self.reads[0].1.write && self.division.has_found_key();
             }
             Ok(_) => self.needs_locks = true,
-            Err(error) => self.error = Some(error),
+            Err(error) => self.error = Some((error, self.division.shard(part))),
         }
     }
 }
@@ -137,6 +138,16 @@ impl Coordinator {
         self.snapshots.entry(number).or_insert(snapshot).send(number, &mut self.links);
     }
 
+    /// The reads that need this shard, and have waited for the read window for half of `client.park`.
+    fn take_overdue_reads(&mut self, shard: ShardId) -> Vec<Group> {
+        let links = &self.links;
+        self.read_window.take_overdue(|arrived, reads| {
+            let has_shard = |division: Division| (0..division.parts()).any(|part| division.shard(part) == shard);
+            links.now.instant.since(arrived) >= links.park() / 2
+                && links.divide(reads.iter().map(|(_, request)| request), true).is_some_and(has_shard)
+        })
+    }
+
     pub(super) fn on_snapshot_answer(&mut self, number: u64, part: usize, answer: Answer) {
         let snapshot = self.snapshots.get_mut(&number).expect("a snapshot outlives its requests");
         snapshot.take_answer(part, answer, &self.links);
@@ -157,7 +168,12 @@ impl Coordinator {
         let Snapshot { reads, mut division, error, needs_locks, counts_lookups, .. } =
             self.snapshots.remove(&number).expect("it exists");
         match error {
-            Some(error) => reads.into_iter().for_each(|(origin, _)| self.complete(origin, error.clone())),
+            Some((error, shard)) => {
+                let overdue = if is_unavailable(&error) { self.take_overdue_reads(shard) } else { Vec::new() };
+                for (origin, _) in reads.into_iter().chain(overdue.into_iter().flatten()) {
+                    self.complete(origin, error.clone());
+                }
+            }
             None if needs_locks => self.begin_all(reads),
             None => {
                 if counts_lookups {

@@ -339,6 +339,7 @@ impl Transaction {
             requests: self.members.iter().map(|member| member.request.clone()).collect(),
             has_script: self.has_script,
             limits: links.config.script_limits.overridden_by(&dictionary.config),
+            max_reply_bytes: links.max_reply_bytes,
             dictionary,
             now: links.now,
             seed: (id.serial ^ id.node.0 ^ id.worker << 24) as u32,

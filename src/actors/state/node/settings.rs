@@ -175,6 +175,7 @@ impl NodeSettings {
         OwnLimits {
             park,
             worker_memory: node_memory.map_or(usize::MAX, |bytes| bytes / self.workers),
+            client_memory: settings.client.memory_limit,
             scripts: ScriptLimits { time, memory, node_memory },
         }
     }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
-use super::failure::{Failure, malformed};
+use super::failure::{Failure, malformed, reply_too_large};
 use super::job::{Executed, Job};
 use super::layout::Layout;
 use bytes::Bytes;
@@ -47,6 +47,7 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
                 ranges,
                 layout: job.layout,
                 now: job.now,
+                max_reply_bytes: job.max_reply_bytes,
                 seed: Cell::new(job.seed_of(index)),
                 scripting: &scripting,
                 home: &home,
@@ -109,6 +110,8 @@ pub(super) struct Executor<'a> {
     ranges: &'a dyn Ranges,
     pub layout: Layout<'a>,
     pub now: Now,
+    /// See [`Job::max_reply_bytes`].
+    pub max_reply_bytes: usize,
     /// Seeds the random numbers of the next script.
     seed: Cell<u32>,
     scripting: &'a Scripting,
@@ -289,7 +292,7 @@ impl Executor<'_> {
                 }
                 None => {
                     round.finish(self)?;
-                    round.add(self.command(command).map_err(aborted)?)?;
+                    round.add(self.command(command).map_err(aborted)?, self)?;
                 }
             }
         }
@@ -363,15 +366,18 @@ impl Round {
         if replies.by_ref().take(std::mem::take(&mut self.checks)).any(|reply| reply != Reply::Integer(1)) {
             return Err(Failure::Refused(Reply::NullArray));
         }
-        replies.try_for_each(|reply| self.add(reply))
+        replies.try_for_each(|reply| self.add(reply, executor))
     }
 
-    fn add(&mut self, reply: Reply) -> Result<(), Failure> {
+    fn add(&mut self, reply: Reply, executor: &Executor<'_>) -> Result<(), Failure> {
         self.bytes += reply.bulk_bytes().max(reply.footprint());
         self.replies.push(reply);
-        match self.bytes > MAX_TRANSACTION_BYTES {
-            true => Err(aborted(Failure::Refused(transaction::too_large()))),
-            false => Ok(()),
+        if self.bytes > MAX_TRANSACTION_BYTES {
+            Err(aborted(Failure::Refused(transaction::too_large())))
+        } else if self.bytes > executor.max_reply_bytes {
+            Err(aborted(reply_too_large(executor.max_reply_bytes)))
+        } else {
+            Ok(())
         }
     }
 }

@@ -26,6 +26,13 @@ pub fn too_many_keys() -> Reply {
     Reply::error(format!("ERR a cross-range transaction uses at most {MAX_KEYS} keys; nothing was applied, split it"))
 }
 
+pub(super) fn reply_too_large(limit: usize) -> Failure {
+    Failure::Refused(Reply::error(format!(
+        "ERR the reply would take more than {} MiB; ask for fewer values at a time, or raise client.memory_limit",
+        limit >> 20
+    )))
+}
+
 pub(super) fn malformed() -> Failure {
     Failure::Refused(Reply::error(
         "ERR a head sent an unexpected reply to a cross-range transaction; nothing was applied",

@@ -9,11 +9,16 @@ use keyval_types::RangeId;
 
 use super::division;
 use super::executor::{Command, Executor};
-use super::failure::{Failure, is_error, malformed};
+use super::failure::{Failure, MAX_BYTES, is_error, malformed, reply_too_large};
 use super::parts::owned;
 use super::protocol::RangeStep;
 use crate::commands::groups::Locator;
 use crate::commands::{Join, errors};
+
+/// A read of many values goes in waves, because their size is only known once they have arrived.
+/// The first wave has this many keys, and each later one is expected to return this many bytes.
+const FIRST_WAVE_KEYS: usize = 1_024;
+const WAVE_BYTES: usize = 4 << 20;
 
 impl Executor<'_> {
     pub(super) fn split(&self, command: Command<'_>, join: Join, map: Locator<'_>) -> Result<Reply, Failure> {
@@ -40,14 +45,35 @@ impl Executor<'_> {
         {
             return Ok(error);
         }
-        let replies = run(&|part| command.step(part))?;
         if join != Join::Values {
-            return join_replies(replies, join);
+            return join_replies(run(&|part| command.step(part))?, join);
         }
         let mut values = BTreeMap::new();
-        for (range, reply) in parts.keys().zip(replies) {
-            let Reply::Array(found) = reply else { return Ok(reply) };
-            values.insert(*range, found.into_iter());
+        let mut wave_keys = FIRST_WAVE_KEYS;
+        let mut keys = 0;
+        let mut bytes = 0;
+        let mut parts = parts.into_iter().peekable();
+        while parts.peek().is_some() {
+            let wave_end = keys + wave_keys;
+            let mut wave = Vec::new();
+            while let Some((range, part)) = parts.next_if(|_| keys < wave_end) {
+                keys += part.len() - 1 - shared.len();
+                wave.push((range, command.step(part)));
+            }
+            if parts.peek().is_some() {
+                self.require_certainty()?;
+            }
+            let wave_ranges: Vec<RangeId> = wave.iter().map(|(range, _)| *range).collect();
+            for (range, reply) in wave_ranges.into_iter().zip(self.replies(wave)?) {
+                bytes += reply.bulk_bytes();
+                let Reply::Array(found) = reply else { return Ok(reply) };
+                values.insert(range, found.into_iter());
+            }
+            let limit = self.max_reply_bytes.min(MAX_BYTES);
+            if bytes > limit {
+                return Err(reply_too_large(limit));
+            }
+            wave_keys = (WAVE_BYTES / (bytes / keys).max(1)).clamp(1, 8 * wave_keys);
         }
         let value = |range: &RangeId| values.get_mut(range).and_then(Iterator::next).ok_or_else(malformed);
         ranges.iter().map(value).collect::<Result<_, _>>().map(Reply::Array)

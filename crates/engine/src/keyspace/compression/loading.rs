@@ -16,6 +16,9 @@ const GROWTH_DIVISOR: usize = 8;
 /// A smaller range is too little to train on.
 const MIN_SAMPLED_BYTES: usize = 16 << 10;
 
+/// One small range would give only a small codebook. So the samples of such ranges are pooled, up to this size.
+const POOLED_BYTES: usize = 1 << 20;
+
 /// A database keeps this many encoders, for ranges with different kinds of values.
 const MAX_ENCODERS: usize = 4;
 /// A range whose sample shrinks by this factor more or less than expected gets a training of its own.
@@ -46,7 +49,7 @@ impl Loader {
     pub fn finish(&mut self, database: Database, keyspace: &mut Keyspace) {
         let encoders = self.databases.entry(database).or_default();
         if encoders.wants_sample(keyspace.data_bytes()) {
-            encoders.adapt_to(&TrainingSample::draw(database, &[keyspace], 0));
+            encoders.adapt_to(TrainingSample::draw(database, &[keyspace], 0));
         }
         if let Some((encoder, _)) = encoders.known.last() {
             Compressor::run(Goal::AllButHot, encoder, keyspace);
@@ -66,6 +69,8 @@ struct Encoders {
     ranges: usize,
     /// The size of the range that was sampled last.
     sampled_bytes: usize,
+    /// The samples of the first small ranges.
+    pool: Option<TrainingSample>,
 }
 
 impl Encoders {
@@ -77,21 +82,41 @@ impl Encoders {
         }
         self.ranges += 1;
         let is_unusual = bytes.max(self.sampled_bytes) > 2 * bytes.min(self.sampled_bytes);
-        let wants = is_unusual || bytes >= MIN_GROWTH_BYTES || self.ranges.is_power_of_two();
+        let wants = is_unusual || bytes >= MIN_GROWTH_BYTES || self.ranges.is_power_of_two() || self.pools(bytes);
         if wants {
             self.sampled_bytes = bytes;
         }
         wants
     }
 
-    fn adapt_to(&mut self, sample: &TrainingSample) {
+    /// Whether the sample of a range of this size joins the pool.
+    fn pools(&self, bytes: usize) -> bool {
+        bytes < POOLED_BYTES / 4 && self.pool.as_ref().is_none_or(|pool| pool.bytes() < POOLED_BYTES)
+    }
+
+    fn adapt_to(&mut self, sample: TrainingSample) {
+        if !self.pools(self.sampled_bytes) {
+            return self.train_on(&sample, self.ranges.is_power_of_two());
+        }
+        let before = self.pool.as_ref().map_or(0, TrainingSample::bytes);
+        self.train_on(&sample, false);
+        let mut pool = sample;
+        pool.extend(self.pool.take());
+        if pool.bytes().checked_ilog2() > before.checked_ilog2() && before > 0 {
+            self.train_on(&pool, true);
+        }
+        self.pool = Some(pool);
+    }
+
+    /// Chooses the best encoder for a sample. Trains another if that does unexpectedly, or if a training `is_due`.
+    fn train_on(&mut self, sample: &TrainingSample, is_due: bool) {
         let sizes = self.known.iter().map(|(encoder, _)| sample.relative_size(encoder));
         let best = sizes.enumerate().min_by(|(_, one), (_, other)| one.total_cmp(other));
         if let Some((index, size)) = best {
             self.known[index..].rotate_left(1);
             let (_, expected) = self.known.last_mut().expect("the best encoder is last");
             let is_as_expected = size.max(*expected) < size.min(*expected) * UNEXPECTED_FACTOR;
-            if is_as_expected && !self.ranges.is_power_of_two() {
+            if is_as_expected && !is_due {
                 return;
             }
             *expected = size;

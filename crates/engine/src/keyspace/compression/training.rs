@@ -84,6 +84,15 @@ impl TrainingSample {
         Self { database, excerpts, eligible: f64::from(found) / draws.max(1) as f64 }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.excerpts.values().map(Vec::len).sum()
+    }
+
+    /// Adds the excerpts of another sample of the same database.
+    pub(super) fn extend(&mut self, other: Option<Self>) {
+        self.excerpts.extend(other.into_iter().flat_map(|other| other.excerpts));
+    }
+
     /// The part of the held-out excerpts that an encoder leaves.
     pub(super) fn relative_size(&self, encoder: &Encoder) -> f64 {
         let held_out = self.excerpts.values().take(self.excerpts.len().div_ceil(HELD_OUT));

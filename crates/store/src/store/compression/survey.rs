@@ -99,6 +99,8 @@ pub(super) struct Survey {
     databases: [DatabaseFigures; Database::COUNT],
     has_compressed: bool,
     compressible_bytes: usize,
+    /// The bytes that the walk has yet to try.
+    pending_bytes: usize,
 }
 
 impl Survey {
@@ -165,6 +167,7 @@ impl Survey {
         if gain >= MIN_GAIN {
             let pending = run.pending as f64;
             self.compressible_bytes += (pending * gain) as usize;
+            self.pending_bytes += run.pending;
             shared.memory.policies().limits_of(run.first).for_each(|limit| self.shares[limit].pending += pending);
             self.assumed.iter_mut().for_each(|share| share.pending += pending);
         }
@@ -253,8 +256,10 @@ impl Survey {
         self.has_compressed || self.is_compressing()
     }
 
+    /// A copy that has just arrived can be several times the limit, and an estimate of its gain proves
+    /// nothing. So while writes wait for the walk, all that it has yet to try counts.
     pub fn compressible_bytes(&self) -> usize {
-        self.compressible_bytes
+        if self.urgency() == Urgency::WritesWait { self.pending_bytes } else { self.compressible_bytes }
     }
 
     /// The databases that need a sample, with their sizes.

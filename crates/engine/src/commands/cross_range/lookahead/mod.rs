@@ -111,6 +111,7 @@ impl Lookahead {
             // A single command may move the longest string.
             () => (MAX_BYTES, MAX_BYTES),
         };
+        let read = if has_script { read } else { read.min(job.max_reply_bytes) };
         let limits = ByteLimits { written: written.saturating_add(sent), read };
         Self {
             heads: Heads::new(limits),
