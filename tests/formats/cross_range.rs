@@ -62,6 +62,7 @@ fn requests_and_replies_keep_their_bytes() {
         CountSlots { sharded: 16, ranges: [RangeId(3)].into() },
         CountKeys,
     );
+    let whole = codec::decode(&codec::encode(&(KEY, [DATA], 3, 4, 5))).expect("a key, a selection and three counts");
     let replies = variants!(ParticipantReply:
         Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited_ns: Some(1_500_000), draft_bytes: None },
         Done,
@@ -82,7 +83,8 @@ fn requests_and_replies_keep_their_bytes() {
     golden = golden
         .cbor(case("Run-with-plan", planned))
         .cbor(case("Ran-with-plan", ran))
-        .cbor(case("Run-with-groups", grouped));
+        .cbor(case("Run-with-groups", grouped))
+        .cbor(case("Read/whole", Step::Read(whole)));
     golden.bytes("request-name", REQUEST_NAME);
     golden.finish();
 }
@@ -173,7 +175,15 @@ fn a_fetch_and_checked_commands_keep_their_bytes() {
         groups: None,
     };
     let scripting = &|| Scripting::on_worker(Arc::default(), None, false);
-    let job = Job { layout, now: Now::default(), seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
+    let job = Job {
+        layout,
+        now: Now::default(),
+        seed: 1,
+        limits: ScriptLimits::default(),
+        max_reply_bytes: usize::MAX,
+        clock: None,
+        scripting,
+    };
     let (division, finished) =
         copies.run(&requests, &job, |_| Some(ShardId::starting_at(RangeId(0)))).expect("it uses its declared key");
     assert_eq!(finished[0].reply, Reply::Integer(1));

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use serde::{Deserialize, Serialize};
 
+use crate::commands::cross_range::encoding::{Input, put_string};
 use crate::commands::cross_range::failure::{Failure, malformed};
 use crate::commands::geo::search;
 use crate::commands::sorted_sets::ranges;
@@ -32,6 +33,14 @@ pub struct Read {
     pub(super) skip: usize,
     /// The most candidates that it covers.
     pub(super) count: usize,
+    /// If there are no more candidates than this, the page covers them all. Any but zero also asks
+    /// for short names in one string, and needs feature level 13.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) whole: usize,
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
 }
 
 /// An element of a list, or a member of a set or sorted set.
@@ -68,7 +77,8 @@ impl Read {
             txn.touch(&self.key);
         }
         let (kind, collection) = txn.inspect(&self.key).map(|(entry, collection)| (entry.kind(), collection)).unzip();
-        self.page(kind, collection.flatten()).map_or_else(Reply::from, |page| Page { kind, ..page }.encode())
+        self.page(kind, collection.flatten())
+            .map_or_else(Reply::from, |page| Page { kind, ..page }.encode(self.whole > 0))
     }
 
     fn page(&self, kind: Option<Kind>, collection: Option<Collection<'_>>) -> Result<Page, CommandError> {
@@ -87,7 +97,8 @@ impl Read {
     }
 
     fn page_of_ranks(&self, collection: Collection<'_>, ranks: Range<usize>) -> Page {
-        let (start, count) = (ranks.start + self.skip.min(ranks.len()), self.count.min(PAGE));
+        let start = ranks.start + self.skip.min(ranks.len());
+        let count = if ranks.len() <= self.whole { self.count.max(ranks.len()) } else { self.count }.min(PAGE);
         let (mut members, mut bytes) = (Vec::new(), 0);
         for element in collection.range(start..ranks.end.min(start + count)) {
             let member = Member::of(collection.kind(), element);
@@ -120,32 +131,57 @@ impl Member {
 }
 
 impl Page {
-    fn encode(self) -> Reply {
+    fn encode(self, joins_names: bool) -> Reply {
         let kind = numbered_kinds().find(|(_, kind)| Some(*kind) == self.kind).map_or(NO_KIND, |(number, _)| number);
         let [kind, total, covered] = [kind, self.total, self.covered].map(|number| Reply::Integer(number as i64));
         let scores = self.members.iter().filter(|_| self.kind == Some(Kind::SortedSet)).map(|member| member.score);
         let (scores, priorities) = (pack(scores), pack(self.priorities.into_iter()));
-        let names = Reply::Array(self.members.into_iter().map(|member| Reply::Bulk(member.name)).collect());
+        // Long names are shared with the keyspace, not copied.
+        let are_short = self.members.iter().all(|member| member.name.len() <= BYTES_PER_ELEMENT);
+        let names = if joins_names && are_short {
+            let mut joined = Vec::with_capacity(self.members.iter().map(|member| member.name.len() + 2).sum());
+            self.members.iter().for_each(|member| put_string(&mut joined, &member.name));
+            Reply::bulk(joined)
+        } else {
+            Reply::Array(self.members.into_iter().map(|member| Reply::Bulk(member.name)).collect())
+        };
         Reply::Array(vec![kind, total, covered, names, scores, priorities])
     }
 
     pub fn decode(reply: Reply) -> Result<Self, Failure> {
         use Reply::{Array, Bulk, Integer};
         let Array(fields) = reply else { return Err(malformed()) };
-        let Ok([Integer(kind), Integer(total), Integer(covered), Array(names), Bulk(scores), Bulk(priorities)]) =
+        let Ok([Integer(kind), Integer(total), Integer(covered), names, Bulk(scores), Bulk(priorities)]) =
             <[Reply; 6]>::try_from(fields)
         else {
             return Err(malformed());
         };
-        let member = |(name, score)| if let Bulk(name) = name { Ok(Member { name, score }) } else { Err(malformed()) };
-        let members = names.into_iter().zip(unpack(&scores).chain(std::iter::repeat(1.0))).map(member);
+        let names = decode_names(names).ok_or_else(malformed)?;
+        let members = names.into_iter().zip(unpack(&scores).chain(std::iter::repeat(1.0)));
         Ok(Self {
             kind: numbered_kinds().find(|(number, _)| *number == kind as usize).map(|(_, kind)| kind),
             total: usize::try_from(total).map_err(|_| malformed())?,
             covered: usize::try_from(covered).map_err(|_| malformed())?,
-            members: members.collect::<Result<_, _>>()?,
+            members: members.map(|(name, score)| Member { name, score }).collect(),
             priorities: unpack(&priorities).collect(),
         })
+    }
+}
+
+fn decode_names(names: Reply) -> Option<Vec<Bytes>> {
+    match names {
+        Reply::Array(names) => {
+            names.into_iter().map(|name| if let Reply::Bulk(name) = name { Some(name) } else { None }).collect()
+        }
+        Reply::Bulk(joined) => {
+            let mut input = Input(&joined);
+            let mut names = Vec::new();
+            while !input.is_empty() {
+                names.push(joined.slice_ref(input.string()?));
+            }
+            Some(names)
+        }
+        _ => None,
     }
 }
 
@@ -171,7 +207,18 @@ mod tests {
         let numbered: Vec<_> = numbered_kinds().take(6).map(|(number, kind)| (number, kind.name())).collect();
         assert_eq!(numbered, [(0, "string"), (1, "hash"), (2, "list"), (3, "set"), (4, "zset"), (5, "stream")]);
         for kind in Kind::ALL.map(Some).into_iter().chain([None]) {
-            assert!(Page::decode(Page { kind, ..Page::default() }.encode()).is_ok_and(|page| page.kind == kind));
+            assert!(Page::decode(Page { kind, ..Page::default() }.encode(false)).is_ok_and(|page| page.kind == kind));
         }
+    }
+
+    #[test]
+    fn names_arrive_in_both_forms() {
+        let names = [Bytes::new(), Bytes::from(vec![7; 300]), Bytes::from_static(b"last")];
+        for joins_names in [false, true] {
+            let members = names.iter().map(|name| Member { name: name.clone(), score: 1.0 }).collect();
+            let Ok(page) = Page::decode(Page { members, ..Page::default() }.encode(joins_names)) else { panic!() };
+            assert!(page.members.iter().map(|member| &member.name).eq(&names));
+        }
+        assert_eq!(decode_names(Reply::bulk(&b"\x05abc"[..])), None);
     }
 }

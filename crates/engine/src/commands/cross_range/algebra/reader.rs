@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
+use keyval_types::FeatureLevel;
 
 use super::read::{BYTES_PER_ELEMENT, Member, PAGE, Page, Read};
 use crate::commands::cross_range::executor::{Command, Executor};
@@ -14,6 +15,7 @@ use crate::commands::cross_range::protocol::RangeStep;
 use crate::commands::groups::Locator;
 
 /// The first round reads between so many elements of each operand. They are wasted on an operand that is only searched.
+/// A longer one is read whole if it fits into its share of a page, which saves rounds.
 const MIN_FIRST_PAGE: usize = 16;
 const MAX_FIRST_PAGE: usize = 128;
 
@@ -44,7 +46,9 @@ impl<'a> Reader<'a> {
         let count = (PAGE / sources.len().max(1)).clamp(MIN_FIRST_PAGE, MAX_FIRST_PAGE);
         let mut counts: BTreeMap<_, _> = destination.map(|key| (key, 0)).into_iter().collect();
         counts.extend(sources.iter().map(|key| (*key, count)));
-        let replies = self.round(counts.iter().map(|(key, count)| (*key, read(key, 0..*count))).collect(), 0)?;
+        let whole = |count: usize| if count > 0 { PAGE / sources.len() } else { 0 };
+        let steps = counts.iter().map(|(key, count)| (*key, self.read(key, 0..*count, whole(*count))));
+        let replies = self.round(steps.collect(), 0)?;
         let decode = |(key, reply)| {
             let page = Page::decode(reply)?;
             self.pace(1 + page.members.len(), 0)?;
@@ -81,16 +85,17 @@ impl<'a> Reader<'a> {
     pub fn discard(&self, elements: impl IntoIterator) -> Result<(), Failure> {
         elements.into_iter().try_for_each(|_| self.pace(1, 0))
     }
-}
 
-/// The step that reads the elements at these ranks, or the first of them.
-pub(super) fn read(key: &[u8], ranks: Range<usize>) -> RangeStep {
-    RangeStep::Read(Read {
-        key: Bytes::copy_from_slice(key),
-        selection: Vec::new(),
-        skip: ranks.start,
-        count: ranks.len(),
-    })
+    /// The step that reads the elements at these ranks, or the first of them. See [`Read`] for `whole`.
+    pub fn read(&self, key: &[u8], ranks: Range<usize>, whole: usize) -> RangeStep {
+        RangeStep::Read(Read {
+            key: Bytes::copy_from_slice(key),
+            selection: Vec::new(),
+            skip: ranks.start,
+            count: ranks.len(),
+            whole: if self.executor.layout.level >= FeatureLevel::WHOLE_OPERANDS { whole } else { 0 },
+        })
+    }
 }
 
 /// Goes through the elements of several operands, one after the other. Small operands share a round.
@@ -144,7 +149,7 @@ impl<'a> Cursor<'a> {
             room -= count;
             // The bytes that wait in a span are bounded, because a span with a page of its own gets no further one.
             if count > 0 && bytes_of(&span.members) < MAX_FIRST_PAGE * BYTES_PER_ELEMENT {
-                steps.push((span.key, read(span.key, span.unread.start..span.unread.start + count)));
+                steps.push((span.key, reader.read(span.key, span.unread.start..span.unread.start + count, count)));
                 filled.push(span);
             }
             if room == 0 {

@@ -7,7 +7,7 @@ use keyval_messages::client::Reply;
 
 use super::output::Effects;
 use super::read::{Member, PAGE, Page, Read};
-use super::reader::{Operands, Reader, read};
+use super::reader::{Operands, Reader};
 use super::stop::Stop;
 use crate::commands::cross_range::failure::malformed;
 use crate::commands::cross_range::parts::owned;
@@ -78,7 +78,8 @@ impl<'a> Selection<'a> {
         event: &'static str,
     ) -> Result<(Self, Effects<'a>), Stop> {
         let mut selection = Self { reader, source, first: None, covered: 0, total: 0 };
-        let replies = reader.round(vec![(source, selection.step()), (destination, read(destination, 0..0))], 0)?;
+        let replies =
+            reader.round(vec![(source, selection.step()), (destination, reader.read(destination, 0..0, 0))], 0)?;
         let [first, old] = <[Reply; 2]>::try_from(replies).map_err(|_| malformed())?;
         if matches!(first, Reply::Error(_)) {
             return Err(Stop::Error(first));
@@ -93,7 +94,7 @@ impl<'a> Selection<'a> {
 
     fn step(&self) -> RangeStep {
         let (key, selection) = (Bytes::copy_from_slice(self.source), owned(&self.reader.command.call.args));
-        RangeStep::Read(Read { key, selection, skip: self.covered, count: PAGE })
+        RangeStep::Read(Read { key, selection, skip: self.covered, count: PAGE, whole: 0 })
     }
 
     fn next(&mut self) -> Result<Option<Page>, Stop> {
