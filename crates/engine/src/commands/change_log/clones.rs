@@ -1,8 +1,8 @@
 //! The large collections that a transaction has cloned in place of putting their elements.
 //!
 //! A clone is in its keyspace at once. The commit makes each a write of its own, ahead of the other
-//! changes, one of which gives it a key. So no earlier change may affect what a clone has or which
-//! id it gets.
+//! changes, one of which gives it a key. So no earlier change may affect which id a clone gets.
+//! If one may have changed the original, replicas cannot repeat the clone, and get its records.
 
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef};
@@ -22,8 +22,8 @@ pub struct Cloned {
     pub records: Vec<u8>,
     /// The key of the original, and that of the clone.
     pub keys: [Bytes; 2],
-    /// [`CloneSource::digest`](crate::keyspace::CloneSource::digest).
-    pub digest: u64,
+    /// [`CloneSource::digest`](crate::keyspace::CloneSource::digest). None if the original may have changed in this transaction.
+    pub digest: Option<u64>,
     bytes: usize,
     /// The number of the transaction's changes before it.
     earlier_changes: usize,
@@ -52,15 +52,20 @@ impl ChangeLog {
         let Some(original) = origin.clone_source(from, target).filter(|it| it.is_within(limits, used_bytes)) else {
             return false;
         };
-        let interferes = |change: ChangeRef<'_>| change.is_element() || change.key().is_none_or(|key| key == from);
-        if self.changes().any(interferes) {
+        let earlier_in =
+            |range: RangeId| self.staged.iter().filter(move |it| it.range == range).map(|it| self.change(it));
+        let changes_elements = |change: ChangeRef<'_>| change.is_element() || change.key().is_none();
+        if earlier_in(self.range).any(changes_elements) {
             return false;
         }
+        let replaces_key =
+            |change: ChangeRef<'_>| change.key() == Some(from) && !matches!(change, ChangeRef::Expire(..));
+        let is_repeatable = !earlier_in(source).any(|change| changes_elements(change) || replaces_key(change));
         self.clones.push(Cloned {
             range: self.range,
             records: original.encode(),
             keys: [from, to].map(Bytes::copy_from_slice),
-            digest: original.digest(),
+            digest: is_repeatable.then(|| original.digest()),
             bytes: original.bytes(),
             earlier_changes: self.staged.len(),
             undo: original.undo(),

@@ -33,9 +33,10 @@ pub(super) fn clone_limits(replication: &Replication, shared: &StoreContext) -> 
     CloneLimits { min_elements: clamp(limits.keys_a_step), max_bytes: clamp(max_bytes) }
 }
 
-pub(super) fn command_of(clone: &Cloned, ctx: &Context) -> ReplicatedCommand {
+/// None if a replica could not repeat the clone.
+pub(super) fn command_of(clone: &Cloned, ctx: &Context) -> Option<ReplicatedCommand> {
     let words = [Bytes::from_static(COMMAND)].into_iter().chain(clone.keys.clone()).collect();
-    ReplicatedCommand { words, wall_ms: ctx.now.wall_ms, digest: clone.digest }
+    Some(ReplicatedCommand { words, wall_ms: ctx.now.wall_ms, digest: clone.digest? })
 }
 
 impl Executor {

@@ -75,7 +75,10 @@ impl Executor {
             // The clone's fields may expire.
             self.touched.insert(clone.range);
             self.apply_entry(replication, (clone.range, WriteRef::Packed(&[])), None, ctx, |_, _| {});
-            replication.append_clone(clone.range, &clone.records, command_of(clone, ctx), ctx);
+            match command_of(clone, ctx) {
+                Some(command) => replication.append_clone(clone.range, &clone.records, command, ctx),
+                None => replication.append(Target::whole(clone.range), WriteRef::Packed(&clone.records), ctx),
+            }
             if admission.is_unreplicated {
                 replication.finish_unreplicated();
             }

@@ -27,6 +27,7 @@ use keyval_types::{Now, RangeId};
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Executor;
+use crate::chain::execution::clones::clone_limits;
 use crate::chain::execution::cross_range::{Access, Claim, Intents};
 use crate::chain::execution::execute::{Blocked, Invocation, require};
 use crate::chain::execution::gate::{Barrier, Findings, Gate};
@@ -110,6 +111,7 @@ pub struct ScriptJob {
     borrowed: Ranges,
     spans_shard: bool,
     keys_a_step: usize,
+    clone_limits: CloneLimits,
     log: ChangeLog,
     now: Now,
     options: Options,
@@ -163,7 +165,7 @@ impl ScriptJob {
             scripting: Some(&scripting),
             audience: self.audience.as_deref(),
             prefetched: None,
-            clone_limits: CloneLimits::default(),
+            clone_limits: self.clone_limits,
         };
         let mut txn = if self.spans_shard {
             Txn::on_shard(&mut gate, (self.range, self.groups.database_of(self.range)), &mut self.log, context)
@@ -289,6 +291,7 @@ impl Executor {
             borrowed: Ranges(RangeMap::new(borrowed)),
             spans_shard: pending.request.spans_shard,
             keys_a_step: ctx.shared.env.limits.keys_a_step,
+            clone_limits: clone_limits(replication, ctx.shared),
             log: ctx.shared.change_log().fork(home),
             clock,
             limits,

@@ -308,6 +308,46 @@ fn a_script_that_raises_an_error_keeps_its_clone() {
 }
 
 #[test]
+fn a_rename_after_other_changes_is_a_clone_that_replicas_repeat_if_its_original_is_unchanged() {
+    let cases = [("EXPIRE @0 9999", 1, 10_000), ("HSET @4 field value", 1, 10_000), ("SADD @0 new", 0, 10_001)];
+    for (earlier, repeated, members) in cases {
+        for is_script in [false, true] {
+            let mut mesh = mesh_with_large_set();
+            let lines = [earlier, "RENAME @0 @3"];
+            let reply = if is_script {
+                let calls = lines.map(|line| format!("redis.call('{}')", line.replace(' ', "','")));
+                mesh.run_on_shard(&format!("EVAL {} 0", calls.join("~")))
+            } else {
+                let commands = lines.map(|line| for_shard(line).words.iter().cloned().collect());
+                let words = exec_request(Vec::new(), commands.into());
+                mesh.run_request(RangeRequest { words, ..for_shard("DEL @0") })
+            };
+            assert!(!matches!(reply, Reply::Error(_)), "{earlier}: {reply:?}");
+            assert_eq!(mesh.nodes[&A].store.transfers().recipes_sent, repeated, "{earlier}");
+            assert_eq!(mesh.run_on_shard("SCARD @3"), Reply::Integer(members));
+            assert_eq!(mesh.run_on_shard("EXISTS @0"), Reply::Integer(0));
+            assert_eq!(mesh.run_on_shard("TTL @3") == Reply::Integer(-1), !earlier.starts_with("EXPIRE"));
+            assert_eq!(mesh.digests(B), mesh.digests(A), "{earlier}");
+        }
+    }
+}
+
+#[test]
+fn a_run_that_was_planned_for_other_ranges_is_refused() {
+    let mut mesh = shard_mesh();
+    let count = |ranges: [u16; 3]| {
+        let run_digest = keyval_messages::request::run_digest(ranges.into_iter().map(RangeId));
+        RangeRequest { following: 2, run_digest, ..request("DBSIZE") }
+    };
+    assert_eq!(mesh.run_request(count([0, 3, 4])), Reply::Integer(3));
+    for other in [[0, 1, 2], [0, 2, 4]] {
+        let ticket = mesh.submit_in(A, count(other));
+        mesh.deliver();
+        assert_eq!(mesh.outcome(ticket), Some(&Outcome::Rejected(Rejection::Stale)));
+    }
+}
+
+#[test]
 fn a_script_that_leaves_the_shard_takes_its_clone_back() {
     let mut mesh = mesh_with_large_set();
     let before = mesh.digests(A);
