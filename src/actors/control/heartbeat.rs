@@ -176,7 +176,8 @@ impl Heartbeat {
         let now = self.node.now().instant;
         let is_behind = self.unanswered_since.iter().flatten().any(|since| self.is_overload(now.since(*since)));
         let is_overloaded = std::mem::take(&mut self.has_replied_late) || is_behind;
-        deliver(&self.node.actors().heartbeat, Input::DataChecked { silent, is_overloaded });
+        let used = self.node.connections.take_used_peers();
+        deliver(&self.node.actors().heartbeat, Input::DataChecked { silent, used, is_overloaded });
     }
 
     /// Whether a worker that takes this long to reply is overloaded. One that takes much longer hangs, which excuses nothing.

@@ -171,6 +171,18 @@ impl ConnectionTable {
         }
     }
 
+    /// The peers for which commands or replies were queued or refused since the last call.
+    pub fn take_used_peers(&self) -> Vec<NodeId> {
+        let mut used = Vec::new();
+        for (peer, links) in read(&self.links).iter() {
+            let outboxes = links.of_workers.values().chain([&links.lanes.data]);
+            if outboxes.filter(|outbox| outbox.take_use()).count() > 0 {
+                used.push(*peer);
+            }
+        }
+        used
+    }
+
     /// Tells all outbound connections whether data from their peer arrives.
     pub fn set_heard_peers(&self, heard: &[NodeId]) {
         for (peer, Links { lanes, of_workers, .. }) in read(&self.links).iter() {

@@ -137,6 +137,8 @@ struct State {
     wanted: bool,
     /// A frame was queued since the last `was_idle`.
     busy: bool,
+    /// A frame other than a control frame was queued or refused since the last `take_use`.
+    is_used: bool,
     /// The number of keepalives on this connection.
     keepalives: u64,
     /// The task that waits for frames. One task at a time dials or writes the connection.
@@ -170,6 +172,7 @@ impl State {
         encode: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
         limits: Limits,
     ) -> Result<(), SendError> {
+        self.is_used |= kind != FrameKind::Control;
         if !self.is_open(kind) {
             self.wanted = true;
             return Err(SendError::Down);
@@ -219,6 +222,7 @@ impl Outbox {
             broken: false,
             wanted: false,
             busy: false,
+            is_used: false,
             keepalives: 0,
             waiter: None,
         };
@@ -250,6 +254,11 @@ impl Outbox {
         if self.is_peer_heard.swap(is_heard, Ordering::Relaxed) != is_heard {
             self.peer_heard_changed.notify_one();
         }
+    }
+
+    /// Whether the connection was used for more than control frames since the last call.
+    pub fn take_use(&self) -> bool {
+        std::mem::take(&mut self.lock().is_used)
     }
 
     /// Counts a keepalive, and returns how many the connection has had before. None if it is not up.

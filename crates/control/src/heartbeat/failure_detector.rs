@@ -305,7 +305,10 @@ impl Heartbeat {
                 suspicion.track_lag(now, heartbeat.version, dictionary.version, max_lag);
             }
             // A node that receives nothing can still send these, so they do not clear `deaf`.
-            LivenessMessage::Report { .. } | LivenessMessage::Probe(_) | LivenessMessage::Overloaded => {}
+            LivenessMessage::Report { .. }
+            | LivenessMessage::Probe(_)
+            | LivenessMessage::Overloaded
+            | LivenessMessage::WatchLink => {}
             _ => suspicion.deaf = false,
         }
         suspicion.impairment()

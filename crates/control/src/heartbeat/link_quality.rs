@@ -20,7 +20,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::node::{HealthProblem, LinkSymptom, LivenessMessage};
 use keyval_types::{Instant, NodeId, Timing};
 
-use super::{Effect, Heartbeat, SMALL_MESH, send};
+use super::{Effect, Heartbeat, send};
 
 /// A peer is probed once in this many heartbeat intervals.
 const PROBE_INTERVALS: u64 = 2;
@@ -113,6 +113,11 @@ impl LinkQuality {
         self.lacks_data = false;
     }
 
+    /// Whether there is evidence against the link.
+    pub fn has_failed_checks(&self) -> bool {
+        self.failing.points > 0 || self.slowness.points > 0
+    }
+
     /// What has been wrong with the link for long enough to be reported.
     fn symptom(&self) -> Option<LinkSymptom> {
         self.failing.verdict.or(self.slowness.verdict)
@@ -198,8 +203,9 @@ impl Heartbeat {
             let peer = self.peers.get_mut(&node).expect("the peer was just listed");
             let is_reconnecting = now < peer.reconnecting_until;
             let link = &mut peer.link;
-            let symptom = link.check(now, timing, is_overloaded);
-            link.is_failing = symptom.is_some() || !is_connected;
+            let is_starting = peer.watch.is_starting(now);
+            let symptom = if is_starting { None } else { link.check(now, timing, is_overloaded) };
+            link.is_failing = symptom.is_some() || !is_connected && !is_starting;
             // Complete silence is a matter for the failure detector, or for `links`.
             if is_connected {
                 // After an absence, the connections recover one by one.
@@ -225,7 +231,9 @@ impl Heartbeat {
         }
         self.link_checks.as_mut().expect("checked above").doubts = doubts;
         self.announce_slow_peers(effects);
-        effects.push(Effect::CheckData(watched));
+        let kept_alive =
+            self.peers.iter().filter(|(node, peer)| watched.contains(node) || peer.watch.needs_keepalives(now));
+        effects.push(Effect::CheckData(kept_alive.map(|(node, _)| *node).collect()));
     }
 
     /// Tells the stores if the set of peers with a poor link has changed.
@@ -240,17 +248,16 @@ impl Heartbeat {
         }
     }
 
-    /// Whether this node measures its link to a peer. In a large mesh that costs too much for all.
-    fn is_watched(&self, node: NodeId) -> bool {
-        self.peers.len() < SMALL_MESH || self.topology.neighbours.contains(&node)
-    }
-
     /// Handles the answer to [`Effect::CheckData`].
-    pub(super) fn on_data_checked(&mut self, now: Instant, silent: &[NodeId], is_overloaded: bool) {
+    pub(super) fn on_data_checked(&mut self, now: Instant, silent: &[NodeId], used: &[NodeId], is_overloaded: bool) {
+        let Some(timing) = self.timing() else { return };
         for (node, peer) in &mut self.peers {
             peer.link.lacks_data = silent.contains(node);
+            if used.contains(node) {
+                peer.watch.on_use(now, &timing);
+            }
         }
-        if let (true, Some(timing), Some(checks)) = (is_overloaded, self.timing(), &mut self.link_checks) {
+        if is_overloaded && let Some(checks) = &mut self.link_checks {
             checks.overloaded_until = now + timing.failure_timeout * OVERLOAD_TIMEOUTS;
         }
     }
@@ -264,8 +271,10 @@ impl Heartbeat {
         effects: &mut Vec<Effect>,
     ) {
         let Some(timing) = self.timing() else { return };
-        let link = &mut self.peers.get_mut(&from).expect("the sender is a known peer").link;
+        let peer = self.peers.get_mut(&from).expect("the sender is a known peer");
+        let link = &mut peer.link;
         match message {
+            LivenessMessage::WatchLink => peer.watch.on_request(now, &timing),
             LivenessMessage::Probe(id) if *id != 0 => link.last_probed = Some(now),
             LivenessMessage::Overloaded => link.overloaded_until = now + timing.failure_timeout * OVERLOAD_TIMEOUTS,
             LivenessMessage::Probed(id) => {

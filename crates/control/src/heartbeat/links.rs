@@ -1,7 +1,8 @@
 //! Detects a broken link between two nodes that are both up.
 //!
 //! Any node forwards commands to any head, so every link matters, also one between nodes that share no chain and exchange no heartbeats.
-//! Such nodes probe each other. A node lists each broken link among the health problems in its heartbeats. From those, the commander
+//! Such nodes probe each other while they watch their link (`link_watch`).
+//! A node lists each broken link among the health problems in its heartbeats. From those, the commander
 //! moves heads away from the link (`ownership::avoidance`), and the status of every node names it.
 
 use keyval_messages::node::{HealthProblem, LivenessMessage};
@@ -10,7 +11,7 @@ use keyval_types::{Instant, NodeId, Timing};
 
 use super::contact::Contact;
 use super::failure_detector::reconnect_time;
-use super::{Effect, Heartbeat, SMALL_MESH, send};
+use super::{Effect, Heartbeat, send};
 
 /// A peer is probed once it has been silent for this many heartbeat intervals, which leaves time for more probes before the timeout.
 const PROBE_AFTER_INTERVALS: u32 = 2;
@@ -61,7 +62,7 @@ impl Heartbeat {
     pub(super) fn probes_link_to(&self, node: NodeId) -> bool {
         let commander = self.published.as_ref().and_then(|published| published.commander);
         commander.is_some_and(|commander| commander != self.me && commander != node)
-            && self.peers.len() < SMALL_MESH
+            && self.is_watched(node)
             && !self.topology.neighbours.contains(&node)
             && self.is_listed_as_up(node)
     }

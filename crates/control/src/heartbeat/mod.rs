@@ -49,6 +49,7 @@ mod health;
 mod indexing;
 mod lease_holder;
 mod link_quality;
+mod link_watch;
 mod links;
 mod memory;
 mod peers;
@@ -168,6 +169,8 @@ pub enum Input {
     DataChecked {
         /// The peers with a data connection to this node that is missing, or has delivered nothing for two checks.
         silent: Vec<NodeId>,
+        /// The peers for which commands or replies were queued since the last check.
+        used: Vec<NodeId>,
         /// Whether a worker of this node is behind with its work.
         is_overloaded: bool,
     },
@@ -351,7 +354,9 @@ impl Machine for Heartbeat {
             Input::Filled { worker, workers, level } => self.on_memory_level(now, (worker, workers), level, effects),
             Input::Moves { done, left } => self.on_moves(now, done, left, effects),
             Input::Forecast(forecast) => self.on_forecast(self.me, forecast, effects),
-            Input::DataChecked { silent, is_overloaded } => self.on_data_checked(now, &silent, is_overloaded),
+            Input::DataChecked { silent, used, is_overloaded } => {
+                self.on_data_checked(now, &silent, &used, is_overloaded)
+            }
             Input::SlowSync { writes_wait } => self.disk.on_slow_sync(writes_wait, effects),
             Input::DiskProbed(took) => self.disk.on_probed(now, took, &self.timing().unwrap_or_default()),
         }
@@ -437,6 +442,7 @@ impl Heartbeat {
         let next = self.next_heartbeat + pace.heartbeat_interval();
         self.next_heartbeat = if next <= now { now + pace.heartbeat_interval() } else { next };
         self.update_progress(now, effects);
+        self.review_watches(now, timing, effects);
         self.review_contact(now, timing);
         self.watch_links(now, &pace, effects);
         self.check_links(now, timing, effects);
@@ -504,7 +510,7 @@ impl Heartbeat {
             LivenessMessage::Beacon(heartbeat) => self.on_heartbeat(now, from, heartbeat, effects),
             LivenessMessage::Grant(grant) => self.on_grant(now, from, &grant, effects),
             LivenessMessage::Probe(_) | LivenessMessage::Probed(_) => {}
-            LivenessMessage::Transferring { .. } | LivenessMessage::Overloaded => {}
+            LivenessMessage::Transferring { .. } | LivenessMessage::Overloaded | LivenessMessage::WatchLink => {}
             LivenessMessage::Report { about, incarnation, why } => {
                 self.on_report(now, from.0, (about, incarnation), why, effects);
             }

@@ -7,6 +7,7 @@ use super::clocks::PeerClock;
 use super::contact::Contact;
 use super::failure_detector::Suspicion;
 use super::link_quality::LinkQuality;
+use super::link_watch::LinkWatch;
 use super::topology::CountedSet;
 use super::{Effect, Heartbeat, SMALL_MESH};
 use crate::election::Published;
@@ -55,6 +56,7 @@ pub(super) struct Peer {
     pub reconnecting_until: Instant,
     /// What this node has measured of the link.
     pub link: LinkQuality,
+    pub watch: LinkWatch,
     /// The peer's wall clock, compared with this node's.
     pub clock: PeerClock,
 }
@@ -80,6 +82,7 @@ impl Peer {
             link_down_since: None,
             reconnecting_until: now,
             link: LinkQuality::default(),
+            watch: LinkWatch::default(),
             clock: PeerClock::default(),
         }
     }

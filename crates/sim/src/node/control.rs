@@ -123,7 +123,11 @@ impl Node {
         out.extend(peers.iter().map(|peer| Output::Send(*peer, NodeMessage::KeepAlive(Bytes::new()))));
         self.checks_without_data.values_mut().for_each(|checks| *checks += 1);
         peers.retain(|peer| self.checks_without_data.get(peer).is_none_or(|checks| *checks > SILENT_CHECKS));
-        self.post(NodeInput::Heartbeat(heartbeat::Input::DataChecked { silent: peers, is_overloaded: false }));
+        self.post(NodeInput::Heartbeat(heartbeat::Input::DataChecked {
+            silent: peers,
+            used: Vec::new(),
+            is_overloaded: false,
+        }));
     }
 
     pub(super) fn route_ownership(&mut self, effect: ownership::Effect, out: &mut Vec<Output>) {

@@ -85,6 +85,7 @@ impl World {
         self.messages_sent += 1;
         let is_unchanged = match &message {
             NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::Beacon(body))) => has_legacy_form(body),
+            NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::WatchLink)) => false,
             NodeMessage::Control(ControlMessage::Election(_) | ControlMessage::Heartbeat(_)) => true,
             other => matches!(other, NodeMessage::Chain(_)),
         };

@@ -5,7 +5,7 @@ mod health;
 mod settings;
 
 use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::node::ControlMessage;
+use keyval_messages::node::{ControlMessage, LivenessMessage};
 use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerMessage;
 
@@ -15,6 +15,7 @@ pub use self::settings::*;
 pub(super) fn encode(message: ControlMessage) -> PeerMessage {
     match message {
         ControlMessage::Election(message) => PeerMessage::Election(message),
+        ControlMessage::Heartbeat(LivenessMessage::WatchLink) => super::without_effect(),
         ControlMessage::Heartbeat(message) => PeerMessage::Heartbeat(encode_liveness(message)),
         ControlMessage::Ownership(message) => PeerMessage::Ownership(message),
         ControlMessage::Commander(message) => PeerMessage::Ownership(encode_for_commander(message)),

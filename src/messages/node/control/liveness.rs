@@ -38,6 +38,8 @@ pub enum LivenessMessage {
     /// The sender's workers are behind with their work, so its data connections may pause although
     /// the network is sound. Repeated while that lasts. Needs feature level 12.
     Overloaded,
+    /// Asks the receiver to watch its link to the sender for a failure timeout. Needs feature level 13.
+    WatchLink,
 }
 
 /// A heartbeat, which also requests leases and carries the sender's health.

@@ -6,6 +6,7 @@ mod failure_detector;
 mod heartbeats;
 mod lease_terms;
 mod leases;
+mod link_watch;
 mod progress;
 
 use super::*;

@@ -47,6 +47,7 @@ pub fn encode_liveness(message: LivenessMessage) -> HeartbeatMessage {
         LivenessMessage::Probed(id) => HeartbeatMessage::Probed(id),
         LivenessMessage::Report { about, incarnation, why } => HeartbeatMessage::Report { about, incarnation, why },
         LivenessMessage::Transferring { for_ms } => HeartbeatMessage::Transferring { for_ms },
+        LivenessMessage::WatchLink => unreachable!("no released input watches links"),
         LivenessMessage::Overloaded => unreachable!("no released input reports an overload"),
     }
 }
