@@ -2,9 +2,9 @@
 //! from the input buffer into the output buffer, and so does a whole transaction. Any other is queued
 //! for the router.
 //!
-//! A blocking command runs directly only if it finds something, and is never queued. It is numbered
-//! like any write, so it needs no receipt. A command on all keys is never queued either, because
-//! only a request can be planned again.
+//! A blocking command runs directly only if it finds something, and is queued only while the
+//! connection's pops do. It is numbered like any write, so it needs no receipt. A command on all keys
+//! is never queued, because only a request can be planned again.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use keyval_store::exactly_once::{WriteId, needs_numbers};
 use keyval_store::store::{PREFETCH_GROUP, Store};
 use keyval_types::{FeatureLevel, RangeId};
 
-use crate::batch::{Batch, CHUNK_BYTES, Pop};
+use crate::batch::{Batch, CHUNK_BYTES};
 use crate::direct_writes::DirectWrites;
 use crate::host::{Host, Summary};
 use crate::order::Access;
@@ -108,7 +108,25 @@ impl<H: Host> Start<'_, '_, H> {
                 return false;
             }
         }
-        call.command.is_keyed() && !call.may_block() && self.queue(command, access, holds_others)
+        if call.may_block() {
+            return writes && self.queue_pop(command, access);
+        }
+        call.command.is_keyed() && self.queue(command, access, holds_others)
+    }
+
+    /// Queues a blocking command for another head. Returns false if the driver must run it.
+    #[inline(never)]
+    fn queue_pop(&mut self, command: ParsedCommand<'_>, access: Access) -> bool {
+        let place = self.batch.next_place();
+        let dictionary = dictionary_of(self.context.store);
+        let is_queued = needs_numbers(dictionary)
+            && dictionary.feature_level() >= FeatureLevel::FORWARDED_POPS
+            && self.batch.pop.take_turn()
+            && self.queue(command, access, false);
+        if is_queued {
+            self.batch.pop.begin(place);
+        }
+        is_queued
     }
 
     /// Whether the batch takes another command, and the client may use its keys together. A group's
@@ -169,7 +187,7 @@ impl<H: Host> Start<'_, '_, H> {
                     self.batch.stages.hold_behind_script(access.to, 0);
                 }
                 if call.call.may_block() {
-                    self.batch.pop = Pop::Waiting(place);
+                    self.batch.pop.begin(place);
                 }
             }
             Execution::Declined => return false,

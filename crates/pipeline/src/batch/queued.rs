@@ -92,7 +92,6 @@ impl Batch {
     /// Queues direct writes with an unknown outcome, ahead of all later stages.
     pub(crate) fn resend(&mut self, writes: Box<RawCommands>) {
         assert_eq!(self.queued.stage, 0, "no later stage starts before the direct writes have their outcomes");
-        self.pop.note_resent(&writes);
         self.queued.unsent.push((0, writes));
     }
 
@@ -140,6 +139,11 @@ impl Batch {
         }
         observe(&self.queued.answered, began);
         while let Some(mut list) = self.queued.answered.pop() {
+            if let Some(place) = self.pop.on_answered(&list)
+                && self.muted.back() != Some(&place)
+            {
+                self.muted.push_back(place);
+            }
             list.commands.iter_mut().for_each(|command| self.store_raw_reply(command));
             worker.recycle(list);
         }
@@ -155,9 +159,6 @@ impl Batch {
             self.requests.refuse(|_| true);
         }
         let reply = command.reply.take().expect("the router returns a list when it is answered");
-        if self.pop.finds_nothing(command.place, &reply) && self.muted.back() != Some(&command.place) {
-            self.muted.push_back(command.place);
-        }
         match reply {
             RawReply::Value(response) => self.record_reply((command.place, 0), response),
             RawReply::Encoded(bytes) => {

@@ -33,6 +33,7 @@
 //! - A command that is still parked after `client.park` is refused with an error that clients retry.
 //!   A write that may have been applied gets `UNCERTAIN` instead (`refusals`).
 //! - A blocking pop that may have taken an element is tried for 30 s, because giving up loses that element.
+//!   A raw one that has certainly taken none goes back to its session, and never becomes a request.
 //! - A command that waits for a live transaction does not time out. Each time its head says so, it
 //!   gets `client.park` again.
 //! - A session's raw commands for one shard keep their order, and so do its requests for one range.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::blocking::POP_PATIENCE;
-use keyval_engine::commands::{ArgList, Call, DataCommand, Flags};
+use keyval_engine::commands::{ArgList, Call, DataCommand};
 use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::Reply;
 use keyval_messages::response::Response;
 use keyval_resp::borrow_arguments;
 use keyval_types::{Instant, RangeId, ShardId};
@@ -70,6 +71,8 @@ pub struct RawCommand {
     pub place: u32,
     /// Whether the command may change a key.
     pub writes: bool,
+    /// Whether it is a blocking command, which starts over in its session if it takes nothing.
+    is_pop: bool,
     /// Present if the command was sent under this number, and may have run.
     pub number: Option<u64>,
     /// Present once the command is answered.
@@ -152,6 +155,7 @@ impl RawCommands {
             range,
             place,
             writes,
+            is_pop: call.may_block(),
             number,
             reply: None,
             nanos: 0,
@@ -176,11 +180,16 @@ impl RawCommands {
 
     /// Until when a blocking pop among the commands waits for its outcome. None unless one is in doubt.
     pub(in crate::router) fn pop_deadline(&self) -> Option<Instant> {
-        let is_pop_in_doubt = |command: &RawCommand| {
-            command.reply.is_none() && command.number.is_some() && command.command.flags.has(Flags::BLOCKING)
-        };
+        let is_pop_in_doubt =
+            |command: &RawCommand| command.is_pop && command.reply.is_none() && command.number.is_some();
         let has_pop = self.commands.iter().any(is_pop_in_doubt) && !planted::is(Bug::PopTimesOut);
         has_pop.then(|| self.since + POP_PATIENCE)
+    }
+
+    /// Answers the pops that have certainly not run. As requests they could overtake waiting clients.
+    pub(super) fn withdraw_pops(&mut self) {
+        let has_not_run = |command: &&mut RawCommand| command.is_pop && command.number.is_none();
+        self.unanswered().filter(has_not_run).for_each(|command| command.answer(Reply::Null));
     }
 
     pub(super) fn unanswered(&mut self) -> impl Iterator<Item = &mut RawCommand> {
@@ -209,6 +218,21 @@ impl RawCommand {
     #[inline]
     pub fn has_failed(&self) -> bool {
         matches!(&self.reply, Some(RawReply::Value(response)) if response.is_for_waiting())
+    }
+
+    pub(super) fn is_pop(&self) -> bool {
+        self.is_pop
+    }
+
+    /// Whether this is a blocking command that has taken nothing.
+    #[inline]
+    pub fn is_unserved_pop(&self) -> bool {
+        self.is_pop
+            && match &self.reply {
+                Some(RawReply::Value(response)) => matches!(response, Response::Reply(Reply::Null | Reply::NullArray)),
+                Some(RawReply::Encoded(bytes)) => matches!(&bytes[..], b"_\r\n" | b"$-1\r\n" | b"*-1\r\n"),
+                None => false,
+            }
     }
 
     pub(super) fn answer(&mut self, response: impl Into<Response>) {

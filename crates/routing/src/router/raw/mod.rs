@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::errors;
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_faults::planted::{self, Bug};
@@ -93,6 +94,16 @@ impl RawMessage {
 
     fn commands(&self) -> usize {
         self.lists.iter().map(|list| list.commands.len()).sum()
+    }
+
+    fn is_pop_at(&self, position: usize) -> bool {
+        self.lists.iter().flat_map(|list| &list.commands).nth(position).is_some_and(RawCommand::is_pop)
+    }
+
+    /// For how long after its send the message's writes are sent again.
+    fn patience(&self, park: Duration) -> Duration {
+        let has_pop = self.lists.iter().any(|list| list.commands.last().is_some_and(RawCommand::is_pop));
+        if has_pop { park.max(POP_PATIENCE) } else { park }
     }
 }
 
@@ -226,12 +237,13 @@ impl Router {
             effects.push(Effect::Raw(RawEffect::InvalidReplies(peer)));
             return self.on_raw_lost(now, at, message, &refusals::link_broke(&self.name(peer)), effects);
         }
-        if replies.replies.len() < count {
+        // A connection whose pop was declined backs off by itself.
+        if replies.replies.len() < count && !message.is_pop_at(replies.replies.len()) {
             self.range_state(message.shard().first_range()).unshared_until = now + UNSHARED_AFTER_DECLINE;
         }
 
         let BatchReplies { replies, encoded, values, .. } = replies;
-        let may_resend = now < at + self.config.park;
+        let may_resend = now < at + message.patience(self.config.park);
         let mut replies = replies.into_iter();
         let mut values = values.into_iter();
         let mut end = 0;
@@ -290,7 +302,7 @@ impl Router {
         effects: &mut Vec<Effect>,
     ) {
         let is_repeatable = message.numbering.is_some() || !message.lists[0].writes;
-        if is_repeatable && now < sent_at + self.config.park {
+        if is_repeatable && now < sent_at + message.patience(self.config.park) {
             return self.end_raw(message, effects, |command, number| command.number = number);
         }
         message.lists.iter_mut().for_each(|list| list.give_up(error));

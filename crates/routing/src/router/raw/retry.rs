@@ -54,6 +54,7 @@ impl Router {
             if list.commands.iter().any(RawCommand::has_failed) {
                 list.refuse_unanswered();
             }
+            list.withdraw_pops();
             let (indexes, requests) = list.next_requests();
             if requests.is_empty() {
                 list.hold.take().into_iter().for_each(|hold| self.numbers.release(hold));

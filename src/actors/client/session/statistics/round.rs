@@ -35,7 +35,8 @@ impl Statistics {
         let measured_ns = commands().fold(0, |sum: u64, command| sum.saturating_add(command.nanos));
         for list in lists() {
             let unexplained_ns = nanos_between(list.since, now).saturating_sub(measured_ns);
-            for command in &list.commands {
+            // Such a pop starts over, and is counted then.
+            for command in list.commands.iter().filter(|command| !command.is_unserved_pop()) {
                 let waited_ns = if command.place == culprit.place { unexplained_ns } else { 0 };
                 let measurement = Measurement {
                     command: metered(command),
