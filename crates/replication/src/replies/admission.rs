@@ -29,8 +29,11 @@ impl ReplyLog {
         membership: &Membership,
         shared: &mut SharedReplies,
     ) -> Verdict {
-        match shared.senders.note_id(id).filter(|sender| id.number >= sender.low_water) {
+        match shared.senders.note_id(id) {
+            // A sender that still waits for its first attempt has made no other.
+            None if id.attempt == Attempt::First => Verdict::Answer(sender_is_dead().into()),
             None => Verdict::Answer(given_up().into()),
+            Some(sender) if id.number < sender.low_water => Verdict::Answer(given_up().into()),
             // Only a resend can have run ahead of the first attempt.
             Some(sender) if id.number >= sender.resent_below => Verdict::Run,
             Some(sender) => self.look_up(id, id.number < sender.in_doubt_below, writes, membership.chain().generation),
@@ -59,6 +62,10 @@ fn reply_lost() -> Reply {
     Reply::error(
         "UNCERTAIN the reply was lost and the range did not keep it; the command may or may not have been applied",
     )
+}
+
+fn sender_is_dead() -> Reply {
+    Reply::error("TRYAGAIN this node was declared dead and is about to restart; the command was not applied")
 }
 
 fn given_up() -> Reply {
