@@ -81,7 +81,7 @@ def measure_layout(layout, loads, port, library, arguments):
 def measure_all(chosen, arguments):
     peer_loads = list(dict.fromkeys(on_valkey(load) for loads in chosen.values() for load in loads))
     layouts = {None: peer_loads, **chosen}
-    first_port = servers.find_free_ports(servers.NODES * len(layouts))
+    first_port = servers.find_free_ports(servers.MAX_NODES * len(layouts))
     with tempfile.TemporaryDirectory() as folder, multiprocessing.Pool(len(layouts)) as pool:
         library = Path(folder) / callgrind.LIBRARY_NAME
         source = Path(__file__).with_name("step.c")
@@ -92,7 +92,7 @@ def measure_all(chosen, arguments):
             subprocess.run(["objcopy", "--strip-debug", arguments.keyval, stripped], check=True)
             arguments.keyval = stripped
         jobs = [
-            (layout, loads, first_port + servers.NODES * number, library, arguments)
+            (layout, loads, first_port + servers.MAX_NODES * number, library, arguments)
             for number, (layout, loads) in enumerate(layouts.items())
         ]
         results = pool.starmap(measure_layout, jobs, chunksize=1)

@@ -73,6 +73,7 @@ WORKLOADS = {
     "INFO": lambda *_: [["INFO"]],
     "SCAN": lambda *_: [["SCAN", 0, "COUNT", 100]],
     "BRPOP": lambda *_: [["BRPOP", "urgent", "backlog", 0]],
+    "BRPOP-one": lambda *_: [["BRPOP", "backlog", 0]],
     "GET-SET": lambda random, turn: [["GET", key(turn)], ["SET", key(random.randrange(KEYS)), VALUE]],
     "STORE-DEL": lambda *_: [["SUNIONSTORE", "union", "members"], ["DEL", "union"]],
     "COPY": lambda *_: [["COPY", "members", "copy", "REPLACE"]],
@@ -87,8 +88,11 @@ WORKLOADS = {
 class Layout:
     is_spread: bool
     workers: int
+    nodes: int = 3
 
     def __str__(self):
+        if self.nodes > 3:
+            return f"grown to {self.nodes}"
         return f"{'spread' if self.is_spread else 'packed'}, {self.workers} worker{'s' if self.workers > 1 else ''}"
 
 
@@ -154,5 +158,16 @@ LIMITS = {
     Layout(is_spread=True, workers=4): {
         saturated("SET"): 1.1,
         saturated("MSET", rounds=4): 2.2,
+    },
+    Layout(is_spread=True, workers=1, nodes=6): {
+        saturated("SET"): 1.2,
+        saturated("GET"): 1.6,
+        saturated("MSET", rounds=4): 2.6,
+        lone("DBSIZE"): 16.0,
+        lone("INFO"): 3.6,
+        # The cost of these depends on which nodes have their keys.
+        lone("SCAN"): 4.6,
+        saturated("BRPOP", rounds=4): 4.8,
+        saturated("BRPOP-one", rounds=4): 1.9,
     },
 }

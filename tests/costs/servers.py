@@ -1,4 +1,4 @@
-"""Starts a mesh of three nodes, or Valkey with a replica and an append-only file."""
+"""Starts a mesh, or Valkey with a replica and an append-only file."""
 
 import contextlib
 import json
@@ -8,7 +8,8 @@ import time
 
 from client import ErrorReply, call_blocking
 
-NODES = 3
+# The ports that each mesh gets.
+MAX_NODES = 6
 
 # The other ports of a node, relative to its client port.
 PORT_OFFSETS = {"client": 0, "cluster": 1000, "console": 2000, "peer": 10000}
@@ -33,7 +34,10 @@ def find_free_ports(count):
 
 
 def start_mesh(world, binary, first_port, layout):
-    """Returns the client ports. Those of a packed mesh are the head's, the tail's, and the third node's."""
+    """Returns the client ports. Those of a packed mesh are the head's, the tail's, and the third node's.
+
+    A spread mesh grows one node at a time, as a real one does.
+    """
     settings = [
         "failure_timeout=10s",
         f"placement.spread={'always' if layout.is_spread else 'never'}",
@@ -41,19 +45,21 @@ def start_mesh(world, binary, first_port, layout):
         "placement.follow_clients=false",
         "groups.auto=false",
     ]
-    for number in range(NODES):
+    for number in range(layout.nodes):
         command = [binary, "node", "--name", f"n{number}", "--data-dir", str(world.folder / f"n{number}")]
         for name, offset in PORT_OFFSETS.items():
             command += [f"--{name}", f"127.0.0.1:{first_port + offset + number}"]
         if number > 0:
             command += ["--join", f"127.0.0.1:{first_port + PORT_OFFSETS['peer']}"]
         world.spawn(command + [f"--set={setting}" for setting in settings])
-    chains = wait_until_settled(world, first_port, layout)
+        nodes = number + 1
+        if nodes == layout.nodes or (layout.is_spread and nodes > 1):
+            chains = wait_until_settled(world, first_port, layout, nodes)
     chain = [] if layout.is_spread else chains[0]
-    return [first_port + number for number in chain + [it for it in range(NODES) if it not in chain]]
+    return [first_port + number for number in chain + [it for it in range(layout.nodes) if it not in chain]]
 
 
-def wait_until_settled(world, first_port, layout):
+def wait_until_settled(world, first_port, layout, nodes):
     """Returns the numbers of the nodes in each chain."""
     admin = world.connect(first_port + PORT_OFFSETS["cluster"])
     history = []
@@ -70,7 +76,7 @@ def wait_until_settled(world, first_port, layout):
         if not all([replica["state"] for replica in chain] == ["serving"] * 2 for chain in replicas):
             return False
         heads = {chain[0] for chain in chains}
-        has_layout = len(heads) == NODES <= len(mesh.get("shards", [])) if layout.is_spread else len(heads) == 1
+        has_layout = len(heads) == nodes <= len(mesh.get("shards", [])) if layout.is_spread else len(heads) == 1
         return has_layout and history[-STABLE_SECONDS:] == [history[-1]] * STABLE_SECONDS
 
     world.wait_until(is_settled, "the mesh did not settle")
@@ -78,7 +84,7 @@ def wait_until_settled(world, first_port, layout):
 
 
 def start_valkey(world, binary, port):
-    """Returns the primary's port for each node of a mesh."""
+    """Returns the primary's port, which stands for all those of a mesh."""
     # The replica's handshake blocks, so both run freely until it is over.
     world.run_freely()
     for number in range(2):
@@ -104,4 +110,4 @@ def start_valkey(world, binary, port):
     world.wait_until(is_linked, "Valkey's replica did not connect")
     world.start_clock()
     world.wait_until(lambda: len(world.loops) == 2, "Valkey does not use the library")
-    return [port] * NODES
+    return [port]

@@ -15,15 +15,18 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for `redis-cli --cluster`, which waits forever for nodes that disagree. A reshard takes tens of seconds.
 const CLI_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Starts three primaries of "redis" or "valkey" with `replicas` replicas each. None if that server is not installed.
-pub(super) fn of_three(
+/// Starts so many primaries of "redis" or "valkey" with `replicas` replicas each. None if that server is not installed.
+pub(super) fn of_primaries(
     name: &str,
+    primaries: usize,
     replicas: u8,
     options: &[&str],
     folder: &Folder,
     cores: &Cores,
 ) -> Result<Option<Peer>, String> {
-    let Some(nodes) = start(name, 3 * (usize::from(replicas) + 1), options, folder, cores)? else { return Ok(None) };
+    let Some(nodes) = start(name, primaries * (usize::from(replicas) + 1), options, folder, cores)? else {
+        return Ok(None);
+    };
     let replicas = replicas.to_string();
     let addresses: Vec<&str> = nodes.addresses.iter().map(String::as_str).collect();
     manage(name, "create", &[&addresses[..], &["--cluster-replicas", &replicas]].concat(), folder)?;

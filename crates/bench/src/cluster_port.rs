@@ -34,7 +34,7 @@ fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<Vec<Pe
     let meshes = setups::meshes(stage, folder, &[], &results.cores)?;
     let mut peers: Vec<Peer> = meshes.into_iter().map(by_cluster_ports).collect();
     for name in stage.others(&["valkey", "redis"]) {
-        match cluster::of_three(name, 1, &APPEND_ONLY, folder, &results.cores)? {
+        match cluster::of_primaries(name, 3, 1, &APPEND_ONLY, folder, &results.cores)? {
             Some(mut peer) => {
                 peer.name = name.to_owned();
                 peers.push(peer);

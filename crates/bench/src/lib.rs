@@ -16,6 +16,7 @@ mod cross_range;
 mod data_types;
 mod echo;
 mod failover;
+mod growth;
 mod headline;
 mod http;
 mod instructions;
@@ -95,16 +96,19 @@ struct RunArguments {
     /// Run only cases whose title contains one of these texts, such as "GET pipeline=16".
     #[arg(long, value_name = "TEXT,...")]
     filter: Option<String>,
-    /// Rounds per server and case. Defaults to 5, or to 3 if breadth, cross-range, layouts, ordering or queues is the only part.
+    /// Rounds per server and case. Defaults to 5, or to 3 if breadth, cross-range, growth, layouts, ordering or queues is the only part.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: Option<u16>,
-    /// Length of a timed round. Defaults to 2, or to 1 if cross-range, layouts, ordering or queues is the only part,
+    /// Length of a timed round. Defaults to 2, or to 1 if cross-range, growth, layouts, ordering or queues is the only part,
     /// and to 0.3 if breadth is.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
     /// Compare with this other keyval binary instead of Valkey and Redis, also by user-space instructions if perf can count them.
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
+    /// For the part breadth: grow the mesh to this many nodes, so that it spreads. By default it has three, and is packed.
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(4..=100))]
+    nodes: Option<u16>,
     /// An uncompressed Packages file of Debian, for the part compression. Defaults to the output of `apt-cache dumpavail`.
     #[arg(long, value_name = "FILE")]
     packages: Option<PathBuf>,
@@ -125,7 +129,7 @@ enum RunPart {
     Cluster,
     /// The common commands of every data type, a transaction and a script, on one node.
     Types,
-    /// Everyday work of many kinds on a packed mesh, against Valkey with a replica.
+    /// Everyday work of many kinds on a packed or a grown mesh, against Valkey with a replica.
     Breadth,
     /// BullMQ, Sidekiq, Celery and RQ on database 0 of three nodes, against Valkey with a replica. Needs a checkout of keyval.
     Queues,
@@ -145,6 +149,8 @@ enum RunPart {
     Compression,
     /// How fast a joining drone receives data, against Redis Cluster and a plain copy.
     Moves,
+    /// Grows a mesh from 3 to 24 nodes under load, and reports its chains and its CPU beside a Valkey cluster of each size.
+    Growth,
     /// How long writes pause after the commander or a drone is killed or frozen.
     Failover,
     /// Transactions, scripts and multi-key commands over several ranges of three nodes, against Valkey with a replica.
@@ -242,6 +248,7 @@ impl RunPart {
             Self::Resident => resident::run(stage, results),
             Self::Compression => compression::run(stage, results),
             Self::Moves => moves::run(stage, results),
+            Self::Growth => growth::run(stage, results),
             Self::Failover => failover::run(stage, results),
             Self::CrossRange => cross_range::run(stage, results),
             Self::Ordering => ordering::run(stage, results),
@@ -278,6 +285,7 @@ impl Results {
             failovers: Vec::new(),
             large_copies: Vec::new(),
             recalls: Vec::new(),
+            growth: Vec::new(),
             failures: Vec::new(),
         })
     }

@@ -59,7 +59,7 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
     let targets = targets(&mesh, Verb::Set, KEYS)?;
     results.met(&mesh);
     stage.progress(format_args!("starting Redis Cluster, {} replicas each", copies - 1))?;
-    let cluster = cluster::of_three("redis", copies - 1, &[], folder, cores)?;
+    let cluster = cluster::of_primaries("redis", 3, copies - 1, &[], folder, cores)?;
     let theirs = cluster.as_ref().map(|cluster| self::targets(cluster, Verb::Set, KEYS)).transpose()?;
     match &cluster {
         Some(cluster) => results.met(cluster),

@@ -43,6 +43,8 @@ pub(super) struct Results {
     pub(super) large_copies: Vec<LargeCopy>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) recalls: Vec<Recall>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) growth: Vec<Growth>,
     /// Parts that could not be finished, and why.
     pub(super) failures: Vec<String>,
 }
@@ -281,6 +283,23 @@ pub(super) struct Move {
     /// The p99 of GET during the move, and before it.
     pub(super) p99_us: f64,
     pub(super) p99_before_us: f64,
+}
+
+/// One server at one size. The times are the CPU of all its processes for one command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Growth {
+    pub(super) peer: String,
+    pub(super) nodes: u16,
+    pub(super) chains: usize,
+    pub(super) set_ns: f64,
+    /// The part of that which the busiest process takes.
+    pub(super) busiest_set_ns: f64,
+    pub(super) pipelined_set_ns: f64,
+    /// The part of a core that an idle node takes.
+    pub(super) idle_share: f64,
+    /// For a single client on a client port. None for Valkey.
+    pub(super) get_ns: Option<f64>,
+    pub(super) info_ns: Option<f64>,
 }
 
 /// One failure of a node.

@@ -17,7 +17,7 @@ use keyval_local::layout::{self, NodeInfo, NodePlan};
 use keyval_local::nodes::{self, Running};
 use keyval_local::ready;
 use keyval_messages::client::Reply;
-use keyval_messages::status::Status;
+use keyval_messages::status::{Nodes, Status};
 
 /// How long a server may take to start, or a mesh to spread its ranges at the default pace.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -83,8 +83,14 @@ pub(super) struct Peer {
 }
 
 enum Keeper {
-    Mesh { _running: KeyvalNodes },
-    OtherProcess { _children: Vec<OtherProcess> },
+    Mesh {
+        _running: KeyvalNodes,
+    },
+    OtherProcess {
+        _children: Vec<OtherProcess>,
+    },
+    /// A [`Mesh`] has the processes.
+    Borrowed,
 }
 
 /// keyval nodes. They get SIGTERM before SIGKILL, because a node writes its PGO profile (`make dist`) only on a clean exit.
@@ -179,12 +185,32 @@ impl Mesh {
         Ok(nodes)
     }
 
-    /// Starts the `first` of these nodes.
+    /// Starts the `first` of these nodes. A mesh that spreads grows to that size, as those of users do.
     pub(super) fn of_nodes(nodes: Vec<NodePlan>, first: usize, copies: u8, cores: &Cores) -> Result<Self, String> {
-        let running = on(&cores.server, || nodes::start(&nodes[..first], Some(copies)))?;
+        let spread = nodes[0].settings.iter().rfind(|(key, _)| key == SPREAD.0);
+        let is_spread = spread.is_some_and(|(_, value)| value == SPREAD.1);
+        let founders = first.min(if is_spread { usize::from(copies).max(2) } else { 3 });
+        let running = on(&cores.server, || nodes::start(&nodes[..founders], Some(copies)))?;
         let mut mesh = Self { described: running.described(), nodes, copies, running: KeyvalNodes(Box::new(running)) };
         mesh.until_ready()?;
+        mesh.grow_to(first, cores)?;
         Ok(mesh)
+    }
+
+    /// Starts further nodes, each once the mesh has given the last one its share.
+    pub(super) fn grow_to(&mut self, count: usize, cores: &Cores) -> Result<(), String> {
+        for size in self.described.len() + 1..=count {
+            on(&cores.server, || self.running.0.restart_stopped(&self.nodes[..size], Some(self.copies)))?;
+            self.described = self.running.0.described();
+            self.until_ready()?;
+        }
+        Ok(())
+    }
+
+    /// The running nodes, for cluster-aware clients.
+    pub(super) fn by_cluster_ports(&self) -> Peer {
+        let addresses = self.described.iter().map(|node| node.cluster.clone()).collect();
+        Peer { name: "keyval".into(), version: own_version(), addresses, cpu: self.cpu(), _running: Keeper::Borrowed }
     }
 
     /// Restarts the nodes whose processes have exited.
@@ -206,7 +232,7 @@ impl Mesh {
             }
             let status = status(&self.described[0].client)?;
             let moving = status.ranges.loading + status.ranges.leaving;
-            if status.version != version || moving > 0 || status.progress.is_some() {
+            if status.version != version || moving > 0 || status.progress.is_some() || self.has_idle_drone()? {
                 (version, since) = (status.version, Instant::now());
             }
             // The next step of a rebalance follows within a few heartbeats.
@@ -218,6 +244,14 @@ impl Mesh {
         })
         .map_err(|why| format!("the mesh is not ready after {} s: {why}; {log}", READY_TIMEOUT.as_secs()))?;
         Ok(since)
+    }
+
+    /// Whether a drone beyond the third has yet to get ranges. A packed mesh takes a few seconds to spread for it.
+    fn has_idle_drone(&self) -> Result<bool, String> {
+        if self.described.len() <= 3 {
+            return Ok(false);
+        }
+        Ok(json::<Nodes>(&self.described[0].client, "NODES")?.nodes.iter().any(|node| node.heads == 0))
     }
 
     pub(super) fn cpu(&self) -> Cpu {
@@ -465,6 +499,12 @@ pub(super) fn ask(address: &str, arguments: &[&str]) -> Result<Reply, String> {
 /// How a node sees its mesh.
 pub(super) fn status(address: &str) -> Result<Status, String> {
     json(address, "STATUS")
+}
+
+/// The number of a mesh's shards.
+pub(super) fn shards(address: &str) -> Result<usize, String> {
+    let total = json::<serde_json::Value>(address, "STATUS")?["shards"]["total"].as_u64();
+    total.map(|total| total as usize).ok_or_else(|| "the status has no shards".to_owned())
 }
 
 /// The JSON reply to a `MESH` subcommand.

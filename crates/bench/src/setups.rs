@@ -32,6 +32,16 @@ pub(super) const GET_AND_SET: [(&str, Verb, Shape); 4] = [
     ("GET", Verb::Get, (16, CONNECTIONS, VALUE)),
 ];
 
+/// The settings of a mesh that grows until it spreads by itself. They are the defaults, except that nodes which share
+/// one core get one worker each, and a long timeout.
+pub(super) const GROWN: [(&str, &str); 5] = [
+    ("placement.spread", "auto"),
+    ("memory.compress", "auto"),
+    ("archive.mode", "behind"),
+    ("node.workers", "1"),
+    ("failure_timeout", "5s"),
+];
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts three nodes of each keyval binary, with these further settings.

@@ -19,6 +19,8 @@ pub(super) struct Stage {
     pub(super) quick: bool,
     pub(super) rounds: usize,
     pub(super) measured: Duration,
+    /// The size to which the mesh of `breadth` grows.
+    pub(super) nodes: Option<u16>,
     /// The file with Debian's package records.
     pub(super) packages: Option<PathBuf>,
     /// The folder with passages and their embeddings.
@@ -36,7 +38,9 @@ impl Stage {
     pub(super) fn new(arguments: &RunArguments) -> Result<Self, String> {
         let (rounds, seconds) = match arguments.parts[..] {
             _ if arguments.quick => (3, 0.1),
-            [RunPart::CrossRange | RunPart::Layouts | RunPart::Ordering | RunPart::Queues] => (3, 1.0),
+            [RunPart::CrossRange | RunPart::Growth | RunPart::Layouts | RunPart::Ordering | RunPart::Queues] => {
+                (3, 1.0)
+            }
             [RunPart::Breadth] => (3, 0.3),
             _ => (5, 2.0),
         };
@@ -53,6 +57,7 @@ impl Stage {
             quick: arguments.quick,
             rounds: arguments.rounds.map_or(rounds, usize::from),
             measured: Duration::from_secs_f64(arguments.seconds.unwrap_or(seconds)),
+            nodes: arguments.nodes,
             packages: arguments.packages.clone(),
             corpus: arguments.corpus.clone(),
             baseline,

@@ -46,6 +46,12 @@ fn everyday_work_is_measured() {
 }
 
 #[test]
+fn a_mesh_grows_under_load_and_is_measured() {
+    let text = measure("growth", "nodes=4");
+    assert_has(&text, &["## A mesh that grows", "| keyval, 4 | 4 |", "acknowledged writes of"]);
+}
+
+#[test]
 fn the_resident_memory_of_a_copy_is_measured() {
     assert_has(&measure("resident", ""), &["## Memory of one copy", "on average, 80 % deleted at random |"]);
 }

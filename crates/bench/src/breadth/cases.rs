@@ -222,6 +222,7 @@ fn streams() -> Vec<Workload> {
 
 fn strings_and_keys() -> Vec<Workload> {
     let bitmap = [fill("SET bits <v>", 0..1, 1 << 20), once("SETBIT bits 8388608 1")];
+    let other_bitmap = [fill("SET other <v>", 0..1, 1 << 20)];
     let day = |day: u32| fill(&format!("PFADD day:{day} <i>"), day * 5_000..day * 5_000 + 20_000, 0);
     let week: Vec<Fill> = (0..7).map(day).collect();
     let hash = [fill("HSET hash field:<i> <v>", 0..10_000, 40)];
@@ -231,8 +232,10 @@ fn strings_and_keys() -> Vec<Workload> {
         work("APPEND", "APPEND log:<n> <v>").keys(10),
         work("50 times SETBIT in 1 MiB", &bits).on(&bitmap).keys(8 << 20).clients(1),
         work("BITCOUNT of 1 MiB", "BITCOUNT bits").on(&bitmap).clients(2),
+        work("BITOP of 1 MiB", "BITOP AND both bits other").on(&[&bitmap[..], &other_bitmap].concat()).clients(1),
         work("PFADD, sparse", "PFADD visitors:<n> <n>"),
         work("PFCOUNT", "PFCOUNT day:0").on(&week),
+        work("PFCOUNT of 7", "PFCOUNT day:0 day:1 day:2 day:3 day:4 day:5 day:6").on(&week).clients(4),
         work("PFMERGE of 7", "PFMERGE week day:0 day:1 day:2 day:3 day:4 day:5 day:6").on(&week).clients(4),
         work("COPY of 10,000", "COPY hash copy REPLACE").on(&hash).clients(1),
         work("RPUSH of 20,000 and RENAME", &rebuild).clients(1),

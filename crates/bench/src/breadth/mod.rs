@@ -1,4 +1,4 @@
-//! Everyday work of many kinds, on a packed mesh against Valkey with a replica and an append-only file.
+//! Everyday work of many kinds, on a packed or a grown mesh against Valkey with a replica and an append-only file.
 //!
 //! The other parts measure the commands that are tuned most. This one finds those that are not. A
 //! round ends only when the servers are idle again, so the work that they put off counts too: the
@@ -22,20 +22,21 @@ use super::servers::{self, Folder, Mesh, Peer};
 use super::setups;
 use super::stage::Stage;
 
-/// The name of this part in results files.
+/// The names of this part in results files, for a packed and for a grown mesh.
 pub(super) const PART: &str = "breadth";
+pub(super) const GROWN_PART: &str = "breadth, grown";
 
 /// With the long timeout, no failover comes of servers that share a core.
 const SETTINGS: [(&str, &str); 2] = [("placement.spread", "never"), ("failure_timeout", "5s")];
 
-/// A server is idle if it takes less than this share of a core for one interval.
-const IDLE_SHARE: f64 = 0.04;
+/// A server is idle if each of its processes, or of three if it has fewer, takes less than this share of a core for one interval.
+const IDLE_SHARE: f64 = 0.04 / 3.0;
 const IDLE_INTERVAL: Duration = Duration::from_millis(220);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     for (group, mut workloads) in cases::groups() {
-        workloads.retain(|workload| stage.wants(&case_of(group, workload).title()));
+        workloads.retain(|workload| stage.wants(&case_of(stage, group, workload).title()));
         if workloads.is_empty() {
             continue;
         }
@@ -46,7 +47,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
             results.cases.push(case);
         }
     }
-    let cases: Vec<&Case> = results.cases_of(PART).collect();
+    let cases: Vec<&Case> = results.cases_of(part(stage)).collect();
     for other in ["valkey", "baseline"] {
         if let Some(mean) = mean_ratio(&cases, other) {
             stage.say(format_args!("CPU relative to {other}: {mean:.2}, the geometric mean of {} cases", cases.len()));
@@ -62,8 +63,12 @@ pub(super) fn mean_ratio(cases: &[&Case], other: &str) -> Option<f64> {
     (!logarithms.is_empty()).then(|| (logarithms.iter().sum::<f64>() / logarithms.len() as f64).exp())
 }
 
-fn case_of(group: &str, workload: &Workload) -> Case {
-    case(PART, &format!("{group}: {}", workload.name), (1, workload.connections, workload.value_bytes))
+fn part(stage: &Stage) -> &'static str {
+    if stage.nodes.is_some() { GROWN_PART } else { PART }
+}
+
+fn case_of(stage: &Stage, group: &str, workload: &Workload) -> Case {
+    case(part(stage), &format!("{group}: {}", workload.name), (1, workload.connections, workload.value_bytes))
 }
 
 /// The servers of one group of workloads.
@@ -80,8 +85,14 @@ struct Bench<'a> {
 impl<'a> Bench<'a> {
     fn start(stage: &'a Stage, folder: &Folder, results: &mut Results) -> Result<Self, String> {
         let cores = results.cores.clone();
-        let meshes = setups::meshes(stage, folder, &SETTINGS, &cores)?;
-        let mut peers = meshes.into_iter().map(by_head).collect::<Result<Vec<Peer>, String>>()?;
+        let grow = |nodes: u16, program| Mesh::of_program(program, folder, (nodes, 2), &setups::GROWN, &cores);
+        let peers: Result<Vec<Peer>, String> = match stage.nodes {
+            Some(nodes) => {
+                stage.programs().into_iter().map(|it| grow(nodes, it).map(servers::by_client_port)).collect()
+            }
+            None => setups::meshes(stage, folder, &SETTINGS, &cores)?.into_iter().map(by_head).collect(),
+        };
+        let mut peers = peers?;
         for name in stage.others(&["valkey"]) {
             match setups::with_replica(name, folder, &cores)? {
                 Some(peer) => peers.push(peer),
@@ -102,7 +113,7 @@ impl<'a> Bench<'a> {
             }
         }
         let names: Vec<&str> = self.peers.iter().map(|peer| peer.name.as_str()).collect();
-        contest_by(self.stage, &names, self.stage.rounds, case_of(group, workload), |index, round| {
+        contest_by(self.stage, &names, self.stage.rounds, case_of(self.stage, group, workload), |index, round| {
             servers::on(&self.cores.client, || self.run_round(index, workload, round))
         })
     }
@@ -146,6 +157,7 @@ fn busy_share(peer: &Peer, interval: Duration) -> Result<f64, String> {
 /// Waits until a peer has done what it has put off, or for [`IDLE_TIMEOUT`] at most.
 fn settle(peer: &Peer) -> Result<(), String> {
     let began = Instant::now();
-    while busy_share(peer, IDLE_INTERVAL)? > IDLE_SHARE && began.elapsed() < IDLE_TIMEOUT {}
+    let idle_share = IDLE_SHARE * peer.cpu.0.len().max(3) as f64;
+    while busy_share(peer, IDLE_INTERVAL)? > idle_share && began.elapsed() < IDLE_TIMEOUT {}
     Ok(())
 }

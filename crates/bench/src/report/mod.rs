@@ -8,6 +8,7 @@ mod compression;
 mod cross_range;
 mod failover;
 mod format;
+mod growth;
 mod layouts;
 mod ordering;
 mod other_parts;
@@ -105,6 +106,7 @@ fn sections(runs: &[Results]) -> Vec<Section> {
         Section::text(shortfalls(runs)),
         comparison::data_types(newest_with(runs, data_types::PART)),
         Section::text(breadth::section(runs)),
+        Section::text(growth::section(runs)),
         Section::text(queues::section(runs)),
         Section::text(cross_range::section(runs)),
         Section::text(ordering::section(runs)),

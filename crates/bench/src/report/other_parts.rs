@@ -58,6 +58,7 @@ fn parts(run: &Results) -> String {
         ("resident", run.resident.is_empty()),
         (crate::compression::PART, run.compressed.is_empty() && run.cache_misses.is_none()),
         ("growth latency", run.stalls.is_empty()),
+        ("growth", run.growth.is_empty()),
         ("moves", run.moves.is_empty()),
         ("failover", run.failovers.is_empty()),
         (crate::cross_range::PART, run.large_copies.is_empty()),
