@@ -153,7 +153,8 @@ fn a_command_of_a_dead_sender_does_not_run_and_that_of_an_unknown_node_does() {
     let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
     mesh.apply(&Command::Admit(candidate(C, Incarnation(2))));
     settle(&mut mesh);
-    assert!(has_code(send(&mut mesh, A, 1, "INCR n"), "UNCERTAIN "));
+    assert!(has_code(send(&mut mesh, A, 1, "INCR n"), "TRYAGAIN "));
+    assert!(has_code(resend(&mut mesh, A, 2, "INCR n"), "UNCERTAIN "), "an earlier attempt may have run");
     let newcomer = WriteId { sender: Sender { node: NodeId(9), ..SENDER }, ..first(&mesh, 1) };
     assert_eq!(run(&mut mesh, A, newcomer, "INCR n"), integer(1));
 }
