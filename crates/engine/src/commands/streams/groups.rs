@@ -55,9 +55,15 @@ fn last_id(stream: &StreamMut<'_, '_>, text: &[u8]) -> Option<StreamId> {
     (text == b"$").then(|| stream.meta().last_id)
 }
 
+/// A group cannot have read more entries than were ever added. Valkey lets it, and then reports a negative lag.
+fn at_most_added(stream: &StreamMut<'_, '_>, entries_read: Option<u64>) -> Option<u64> {
+    entries_read.map(|count| count.min(stream.meta().entries_added))
+}
+
 /// `XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD count]`
 fn create(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (Options { creates_stream, entries_read }, name) = (Options::parse(args, true)?, parse::name(args[3])?);
+    let limits_count = txn.follows_redis_8();
     let mut stream = if creates_stream { StreamMut::edit(txn, args[2])? } else { open(txn, args)? };
     if args.len() > 8 {
         return Err(syntax(args));
@@ -66,6 +72,7 @@ fn create(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     if stream.view().group(name).is_some() {
         return Err(CommandError::other("BUSYGROUP Consumer Group name already exists"));
     }
+    let entries_read = if limits_count { at_most_added(&stream, entries_read) } else { entries_read };
     stream.set_group(name, Group { last_id, entries_read });
     stream.notify("xgroup-create");
     stream.save();
@@ -76,11 +83,13 @@ fn create(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
 /// `XGROUP SETID key group id | $ [ENTRIESREAD count]`
 fn set_id(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let entries_read = Options::parse(args, false)?.entries_read;
+    let limits_count = txn.follows_redis_8();
     let mut stream = open_with_group(txn, args)?;
     if args.len() > 7 {
         return Err(syntax(args));
     }
     let last_id = last_id(&stream, args[4]).map_or_else(|| parse::bound(args[4], 0), Ok)?;
+    let entries_read = if limits_count { at_most_added(&stream, entries_read) } else { entries_read };
     stream.set_group(args[3], Group { last_id, entries_read });
     stream.notify("xgroup-setid");
     stream.save();

@@ -42,7 +42,7 @@ impl Extent {
     /// Like [`Extent::lag`], but as in Redis 8, entries that were trimmed before the group read them do not count.
     pub fn lag_without_trimmed(self, group: Group) -> Option<i64> {
         let has_all_ahead = group.last_id < self.first_id && self.meta.max_deleted_id < self.first_id;
-        if self.length == 0 || has_all_ahead { Some(self.length as i64) } else { self.lag(group) }
+        if self.length == 0 || has_all_ahead { Some(self.length as i64) } else { self.lag(group).map(|lag| lag.max(0)) }
     }
 
     /// The group's own count, unless an entry ahead of the group may have been deleted.
