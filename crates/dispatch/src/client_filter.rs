@@ -19,7 +19,7 @@ const FLAG_LETTERS: &[u8] = b"AbBcdeEiIMNOPrRStTuUx";
 /// Which clients a command selects: those that meet every condition.
 #[derive(Debug)]
 pub(super) struct ClientFilter<'a> {
-    /// Each with its name, and whether it is negated. A later one replaces an earlier one of the same name.
+    /// Each with its name, and whether it is negated. A later one replaces an earlier one of the same name, but ids add up.
     conditions: Vec<(Vec<u8>, bool, Condition<'a>)>,
     skips_caller: bool,
 }
@@ -51,7 +51,12 @@ impl<'a> ClientFilter<'a> {
                 filter.skips_caller = yes_or_no(value)?;
                 continue;
             }
-            let condition = if kind == b"ID" { ids(&rest[..=more_ids])? } else { condition(kind, is_negated, value)? };
+            let mut condition =
+                if kind == b"ID" { ids(&rest[..=more_ids])? } else { condition(kind, is_negated, value)? };
+            let earlier = filter.conditions.iter_mut().find(|(earlier, ..)| *earlier == name);
+            if let (Condition::Ids(ids), Some((_, _, Condition::Ids(earlier)))) = (&mut condition, earlier) {
+                ids.append(earlier);
+            }
             filter.conditions.retain(|(earlier, ..)| *earlier != name);
             filter.conditions.push((name, is_negated, condition));
         }
@@ -199,6 +204,8 @@ mod tests {
             ("ID 3 7 NAME worker", true),
             ("ID 3 7 NAME other", false),
             ("NOT-ID 3 7", false),
+            ("ID 7 ID 3", true),
+            ("NOT-ID 7 NOT-ID 3", false),
             ("name other name worker", true),
             ("IP ::1 ADDR [::1]:5 USER default DB 0", true),
             ("MAXAGE 10 IDLE 2", true),
