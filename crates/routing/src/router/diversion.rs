@@ -17,7 +17,7 @@ use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::Instant;
+use keyval_types::{Instant, RangeId};
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Queue};
@@ -126,12 +126,20 @@ impl Router {
         }
     }
 
-    /// On the cluster port, a script that escapes gets the head's error, as from Redis Cluster. In a group's range it does not,
-    /// because it may only have used an ungrouped key of its own slot.
+    /// On the cluster port, a command that escapes gets the head's error, as from Redis Cluster. A script may use further keys, as
+    /// in Redis. So may any command in a group's range, because it may only have used an ungrouped key of its own slot.
     fn can_escape(&self, command: CommandId) -> bool {
-        let range = self.request(command).range();
+        let request = self.request(command);
         self.batches[&command.batch].is_from_client_port
-            || self.dictionary().is_some_and(|known| known.is_group_range(range))
+            || may_escape(&request.words)
+            || self.dictionary().is_some_and(|known| known.is_group_range(request.range()))
+    }
+
+    /// The ranges that this node heads, in order.
+    fn own_ranges(&self) -> Vec<RangeId> {
+        let ranges = self.dictionary().into_iter().flat_map(|dictionary| dictionary.ranges());
+        let own = ranges.filter(|(_, chain)| chain.head().is_some_and(|head| head.node == self.config.me));
+        own.map(|(range, _)| range).collect()
     }
 
     /// A request that cannot run as a transaction is sent again if it has only followed a diverted command. Otherwise its sender must
@@ -250,6 +258,7 @@ impl Router {
     fn start_run(&mut self, batch: u64, commands: Vec<CommandId>, effects: &mut Vec<Effect>) -> usize {
         let source = &self.batches[&batch];
         let (ticket, session, is_withdrawn) = (source.ticket, source.session, source.is_withdrawn);
+        let is_from_client_port = source.is_from_client_port;
         let (mut places, mut requests) = (Vec::new(), Vec::new());
         for command in commands {
             if is_withdrawn || self.is_behind_failure(command) {
@@ -261,7 +270,12 @@ impl Router {
             }
             let request = self.request(command);
             let database = self.dictionary().map(|known| known.database_of(request.range())).unwrap_or_default();
-            requests.push(widen(request, database));
+            let mut widened = widen(request, database);
+            // A script that has travelled raw was not planned by its session.
+            if !is_from_client_port && widened.visible_ranges.is_none() && may_escape(&widened.words) {
+                widened.visible_ranges = Some(Arc::new(self.own_ranges()));
+            }
+            requests.push(widened);
             places.push(command.index);
             self.entry_mut(command).awaits_run = false;
         }

@@ -3,8 +3,11 @@
 //! A client that gets `MOVED` reloads the slot map, and so learns of all other moved ranges too. Until it has had time to do that, its
 //! commands for ranges that just left this node are forwarded, as on the client port. That costs one hop within the mesh instead of a
 //! client round trip. Without it, about one command in a hundred is redirected during rebalancing.
+//!
+//! Just after a head has changed, every client's commands are forwarded. The new head may not have adopted the dictionary yet, and
+//! would send the client back. StackExchange.Redis fails a command that is redirected twice.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +22,9 @@ const RELOAD_TIME: Duration = Duration::from_millis(250);
 /// its map.
 const FORWARD_WINDOW: Duration = Duration::from_secs(1);
 
+/// How much later than this node another may adopt a dictionary.
+const ADOPTION_TIME: Duration = Duration::from_millis(200);
+
 /// The sessions that were recently redirected, and the ranges that recently left this node.
 #[derive(Debug, Default)]
 pub(super) struct RecentRedirects {
@@ -28,10 +34,12 @@ pub(super) struct RecentRedirects {
     since: Instant,
     /// The ranges that this node recently stopped heading, and when.
     departed: Vec<(RangeId, Instant)>,
+    /// When each range got another head, if that was recently.
+    moved: BTreeMap<RangeId, Instant>,
 }
 
 impl RecentRedirects {
-    /// Records the ranges that this incarnation heads in `known` but not in `dictionary`.
+    /// Records the ranges that have another head in `dictionary` than in `known`.
     pub fn record_departures(
         &mut self,
         now: Instant,
@@ -44,10 +52,20 @@ impl RecentRedirects {
         let headed = |range: RangeId| known.chains.get(range.0 as usize).is_some_and(heads);
         let gone = dictionary.changed_ranges(Some(known)).filter(|(range, chain)| headed(*range) && !heads(chain));
         self.departed.extend(gone.map(|(range, _)| (range, now)));
+        self.moved.retain(|_, at| now.since(*at) < ADOPTION_TIME);
+        let head_of = |chain: &Arc<Chain>| chain.head().map(|head| head.node);
+        for (range, chain) in dictionary.changed_ranges(Some(known)) {
+            if known.chains.get(usize::from(range.0)).is_some_and(|before| head_of(before) != head_of(chain)) {
+                self.moved.insert(range, now);
+            }
+        }
     }
 
     /// Whether to forward a session's command for a range that another node heads, rather than reply `MOVED`.
     pub fn should_forward(&self, now: Instant, session: u64, range: RangeId) -> bool {
+        if self.moved.get(&range).is_some_and(|at| now.since(*at) < ADOPTION_TIME) {
+            return true;
+        }
         let was_redirected = (self.current.contains(&session) && now.since(self.since) < 2 * RELOAD_TIME)
             || (self.previous.contains(&session) && now.since(self.since) < RELOAD_TIME);
         was_redirected && self.departed.iter().any(|(gone, at)| *gone == range && now.since(*at) < FORWARD_WINDOW)

@@ -400,6 +400,7 @@ fn an_unnumbered_write_to_a_suspected_head_is_uncertain_as_soon_as_the_head_is_r
 fn a_client_redirected_for_one_range_is_forwarded_for_other_moved_ranges() {
     let mut case = Case::new(Some(ME));
     case.step(adopt(dictionary(2, Some(TWO))));
+    case.now = ms(1_200);
     assert_eq!(first_reply(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
     assert_eq!(sent(&case.submit_at(1, &[request("bar", true)], false)), [(Some(TWO), 1, 1)]);
     assert_eq!(first_reply(&case.submit_at(2, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
@@ -408,12 +409,25 @@ fn a_client_redirected_for_one_range_is_forwarded_for_other_moved_ranges() {
 }
 
 #[test]
+fn no_client_is_redirected_to_a_head_that_may_not_know_of_its_range_yet() {
+    for old_head in [ME, THREE] {
+        let mut case = Case::new(Some(old_head));
+        case.step(adopt(dictionary(2, Some(TWO))));
+        case.now = ms(1_199);
+        assert_eq!(sent(&case.submit_at(1, &[request("foo", true)], false)), [(Some(TWO), 1, 1)]);
+        case.now = ms(1_200);
+        assert_eq!(first_reply(&case.submit_at(2, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
+    }
+}
+
+#[test]
 fn the_cluster_port_does_not_redirect_to_a_node_whose_link_just_broke() {
     let mut case = Case::new(Some(TWO));
     case.step(Input::LinkDown(TWO));
     assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
-    assert_eq!(first_reply(&case.step(adopt(dictionary(2, Some(THREE))))), "MOVED 12182 10.0.0.3:7234");
+    assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), [(Some(THREE), 1, 1)]);
     // If no new dictionary arrives in time, the client is redirected to the listed head after all.
+    let mut case = Case::new(Some(THREE));
     case.step(Input::LinkDown(THREE));
     assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
     assert_eq!(first_reply(&case.until(ms(1_900))), "MOVED 12182 10.0.0.3:7234");
