@@ -10,7 +10,7 @@ WORKDIR /var/lib/keyval
 ENV KEYVAL__NODE__DATA_DIR=/var/lib/keyval/data \
     KEYVAL__CLIENT__PROTECTED=false
 # Client port, cluster port, HTTP console, peer port.
-EXPOSE 6234 7234 8234 16234
+EXPOSE 6234 7234 8234 9234 16234
 # Healthy: the node answers and knows who commands. What is wrong elsewhere in the mesh makes no container unhealthy.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=10s CMD ["keyval", "ctl", "health"]
 ENTRYPOINT ["keyval"]

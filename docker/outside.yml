@@ -16,7 +16,7 @@ services:
     build:
       context: ..
       dockerfile: docker/Dockerfile
-    ports: ["6234:6234", "7234:7234"]
+    ports: ["6234:6234", "7234:7234", "9234:9234"]
     environment:
       KEYVAL__NODE__NAME: node-1
       KEYVAL__NODE__DRAINED_FILE: /var/lib/keyval/drained
@@ -27,7 +27,7 @@ services:
     volumes: ["node-1:/var/lib/keyval"]
   node-2:
     <<: *node
-    ports: ["6235:6234", "7235:7234"]
+    ports: ["6235:6234", "7235:7234", "9235:9234"]
     environment:
       KEYVAL__NODE__NAME: node-2
       KEYVAL__NODE__DRAINED_FILE: /var/lib/keyval/drained
@@ -37,7 +37,7 @@ services:
     volumes: ["node-2:/var/lib/keyval"]
   node-3:
     <<: *node
-    ports: ["6236:6234", "7236:7234"]
+    ports: ["6236:6234", "7236:7234", "9236:9234"]
     environment:
       KEYVAL__NODE__NAME: node-3
       KEYVAL__NODE__DRAINED_FILE: /var/lib/keyval/drained

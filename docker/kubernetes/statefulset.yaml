@@ -19,12 +19,12 @@ spec:
       app: keyval
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 6234}, {port: 7234}, {port: 8234}, {port: 16234}]
+    - ports: [{port: 6234}, {port: 7234}, {port: 8234}, {port: 9234}, {port: 16234}]
       from:
         - podSelector:
             matchLabels:
               app: keyval
-    - ports: [{port: 6234}, {port: 7234}]
+    - ports: [{port: 6234}, {port: 7234}, {port: 9234}]
       from:
         - namespaceSelector: {}
     - ports: [{port: 8234}]
@@ -88,6 +88,7 @@ spec:
   ports:
     - {name: plain, port: 6234}
     - {name: cluster, port: 7234}
+    - {name: replica, port: 9234}
     - {name: console, port: 8234}
     - {name: peer, port: 16234}
 ---
@@ -219,6 +220,7 @@ spec:
           ports:
             - {name: plain, containerPort: 6234}
             - {name: cluster, containerPort: 7234}
+            - {name: replica, containerPort: 9234}
             - {name: console, containerPort: 8234}
             - {name: peer, containerPort: 16234}
           # Holds back a rolling update until every range has its replicas again. A restart would not help, so it does not time out.

@@ -1,5 +1,6 @@
 //! What a router asks of the head of a range, and what comes of it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +46,10 @@ pub struct RangeRequest {
     /// but zero needs feature level 13.
     #[serde(default, skip_serializing_if = "is_default")]
     pub run_digest: u32,
+    /// For a script of the cluster port: the ranges that its node heads, in order. The script's
+    /// commands on all keys see only their slots. Only the coordinator of the same node reads this.
+    #[serde(skip)]
+    pub visible_ranges: Option<Arc<Vec<RangeId>>>,
 }
 
 /// Identifies some ranges, given in ascending order. Zero if they are consecutive.
@@ -81,6 +86,7 @@ impl RangeRequest {
             spans_shard: false,
             following: 0,
             run_digest: 0,
+            visible_ranges: None,
         }
     }
 

@@ -4,6 +4,7 @@
 
 mod acl;
 mod blocking;
+mod cluster_port;
 mod compare;
 mod config;
 mod generator;

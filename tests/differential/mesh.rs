@@ -34,6 +34,7 @@ pub struct Mesh {
 struct Node {
     process: Child,
     client: String,
+    cluster: String,
     peer: String,
 }
 
@@ -81,7 +82,7 @@ impl Mesh {
             .env("KEYVAL__NODE__NAME", format!("node-{}", self.nodes.len()))
             .env("KEYVAL__NODE__DATA_DIR", &data_dir)
             .env("KEYVAL__CLIENT__LISTEN", &client)
-            .env("KEYVAL__CLUSTER__LISTEN", cluster)
+            .env("KEYVAL__CLUSTER__LISTEN", &cluster)
             .env("KEYVAL__CONSOLE__LISTEN", console)
             .env("KEYVAL__PEER__LISTEN", &peer)
             .env("KEYVAL__MESH__JOIN", self.nodes.first().map_or("", |founder| &founder.peer))
@@ -92,7 +93,7 @@ impl Mesh {
             .stderr(fs::File::create(data_dir.with_extension("log")).expect("a log file"))
             .spawn()
             .expect("a node starts");
-        self.nodes.push(Node { process, client, peer });
+        self.nodes.push(Node { process, client, cluster, peer });
     }
 
     fn is_ready(&self, node: usize) -> bool {
@@ -119,7 +120,16 @@ impl Mesh {
 
     /// Connects to the client port of a node.
     pub fn connect(&self, node: usize) -> Connection<TcpStream> {
-        let stream = TcpStream::connect(&self.nodes[node].client).expect("the node listens");
+        Self::connect_to(&self.nodes[node].client)
+    }
+
+    /// Connects to the cluster port of every node.
+    pub fn cluster_ports(&self) -> Vec<Connection<TcpStream>> {
+        self.nodes.iter().map(|node| Self::connect_to(&node.cluster)).collect()
+    }
+
+    fn connect_to(address: &str) -> Connection<TcpStream> {
+        let stream = TcpStream::connect(address).expect("the node listens");
         stream.set_read_timeout(Some(REPLY_TIMEOUT)).expect("a timeout");
         stream.set_nodelay(true).expect("a socket option");
         Connection::new(stream)
@@ -161,7 +171,7 @@ fn binary() -> String {
 }
 
 /// An address below the ephemeral ports, which outgoing connections cannot take before the node binds it.
-fn free_address() -> String {
+pub fn free_address() -> String {
     static NEXT_PORT: AtomicU16 = AtomicU16::new(25_150);
     let mut addresses = (0..50).map(|_| format!("127.0.0.1:{}", NEXT_PORT.fetch_add(1, Ordering::Relaxed)));
     addresses.find(|address| TcpListener::bind(address).is_ok()).expect("a free port")

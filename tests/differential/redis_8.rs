@@ -152,3 +152,49 @@ fn scripts_and_libraries_see_what_they_do_in_redis() {
         assert_eq!(ours.pipeline(&command), expected, "{line}");
     }
 }
+
+/// Commands whose replies are equal to the letter, and a few whose replies are equal in any order.
+fn corner_cases<S: Read + Write>(client: &mut Connection<S>) -> Vec<String> {
+    let fields: String = (0..100).map(|number| format!(" field:{number} {}", "v".repeat(60))).collect();
+    let members: String = (0..100).map(|number| format!(" {number} {number:040}")).collect();
+    let lines = [
+        "XADD s 1 f v",
+        "XADD s 2 f v",
+        "XGROUP CREATE s g 1 ENTRIESREAD 9",
+        "XINFO GROUPS s",
+        "XGROUP SETID s g 1 ENTRIESREAD 7",
+        "XINFO GROUPS s",
+        "XTRIM s MAXLEN 1",
+        "XSETID s 2 ENTRIESADDED 1",
+        "XINFO GROUPS s",
+        "HSET h c 1",
+        "HGETDEL h a 1 c",
+        "HTTL h a 1 c",
+        "HPERSIST h a 1 c",
+        "HGET h c",
+        "SADD set pear apple fig",
+        "EVAL \"return redis.call('SORT', KEYS[1], 'BY', 'constant')\" 1 set",
+        "EVAL \"redis.call('GET', 'a') redis.call('GET', 'b') return redis.call('SORT', 'set', 'BY', 'constant')\" 0",
+        "EVAL \"return redis.call('SORT_RO', KEYS[1], 'BY', 'constant', 'GET', '#', 'GET', 'other:*')\" 1 set",
+        &format!("HSET cart{fields}"),
+        &format!("ZADD ranking{members}"),
+    ];
+    let mut call = |line: &str| client.pipeline(&[quoted_command(line)]).remove(0);
+    let mut replies: Vec<String> = lines.iter().map(|line| format!("{line:.60}: {:?}", call(line))).collect();
+    for line in ["HSCAN cart 0", "HSCAN cart 0 COUNT 3 MATCH field:1*", "ZSCAN ranking 0"] {
+        let mut leaves = call(line).leaves();
+        leaves.sort();
+        replies.push(format!("{line}: {}", String::from_utf8_lossy(&leaves.join(&b' '))));
+    }
+    replies
+}
+
+#[test]
+fn corner_cases_have_the_replies_of_redis() {
+    let Some(redis) = Valkey::start_redis() else { return };
+    let mesh = Mesh::start_with(NODES, "always");
+    let theirs = corner_cases(&mut redis.connect());
+    let ours = corner_cases(&mut mesh.connect(0));
+    let differences: Vec<_> = ours.iter().zip(&theirs).filter(|(ours, theirs)| ours != theirs).collect();
+    assert!(differences.is_empty(), "{differences:#?}");
+}

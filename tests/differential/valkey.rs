@@ -36,7 +36,18 @@ impl Valkey {
         program("KEYVAL_REDIS", "redis-server", "8.8").map(Self::spawn)
     }
 
+    /// Likewise starts a node of a Valkey cluster, with these ports for clients and for its bus.
+    #[allow(dead_code, reason = "tests/commands shares this file")]
+    pub fn start_in_cluster([port, bus]: [&str; 2]) -> Option<Self> {
+        let options = ["--cluster-enabled", "yes", "--bind", "127.0.0.1", "--port", port, "--cluster-port", bus];
+        program("KEYVAL_VALKEY", "valkey-server", "9.1").map(|program| Self::spawn_with(program, &options))
+    }
+
     fn spawn(program: PathBuf) -> Self {
+        Self::spawn_with(program, &[])
+    }
+
+    fn spawn_with(program: PathBuf, options: &[&str]) -> Self {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let name = format!("keyval-valkey-{}-{}", process::id(), STARTED.fetch_add(1, Ordering::Relaxed));
         let folder = env::temp_dir().join(name);
@@ -48,6 +59,7 @@ impl Valkey {
             .args(["--hz", "500"])
             // A template that asks for an endless reply ends the connection instead of filling the machine's memory.
             .args(["--client-output-buffer-limit", "normal 256mb 0 0"])
+            .args(options)
             .current_dir(&folder)
             .stdout(Stdio::piped())
             .spawn()

@@ -1,6 +1,7 @@
 //! The reports and overrides in the Raft log and its snapshots, and the messages of continuous backups and traces.
 
 use keyval_control::dictionary::Dictionary;
+use keyval_messages::node::figures::{CommandFigures, GetFigures, NodeFigures};
 use keyval_messages::node::report::{
     Deliveries, Disturbance, FlushCommand, FlushDeletion, FlushReport, Follower, FollowerProgress, KeptFlushes,
     Offender, PlannedStop, Receipt, Report, Symptom, Worst,
@@ -131,5 +132,27 @@ fn reports_of_flushes_and_deliveries_keep_their_bytes() {
         .cbor(case("Proposal::Report/Flushes", flushes))
         .cbor(case("Proposal::Report/Deliveries", deliveries))
         .cbor(case("Dictionary/alerts", dictionary))
+        .finish();
+}
+
+#[test]
+fn reports_of_ports_and_the_figures_of_info_keep_their_bytes() {
+    let reports = [Report::ReplicaPort(NodeId(1), "a:9234".into()), Report::Closing(NodeId(1), Incarnation(2))];
+    let [port, closing] = reports.map(|report| Proposal::Report(Box::new(report)));
+    let command = CommandFigures { calls: 1, total_ns: 2, rejected: 3, failed: 4, latencies: vec![(5, 6)] };
+    let figures = NodeFigures {
+        numbers: [("hits".into(), 7)].into(),
+        errors: [("OOM".into(), 8)].into(),
+        denials: [("auth".into(), 9)].into(),
+        commands: [("get".into(), command)].into(),
+    };
+    Golden::open("endpoints.txt")
+        .cbor(case("Proposal::Report/ReplicaPort", port))
+        .cbor(case("Proposal::Report/Closing", closing))
+        .cbor(case(
+            "ServiceRequest::Figures",
+            ServiceRequest::Figures(GetFigures { with_commands: true, resets: false }),
+        ))
+        .cbor(case("ServiceResponse::Figures", ServiceResponse::Figures(figures)))
         .finish();
 }

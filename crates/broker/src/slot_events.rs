@@ -14,7 +14,7 @@ use keyval_types::{Database, NodeId, RangeId};
 use super::Broker;
 use keyval_control::dictionary::Dictionary;
 
-/// The events that may arise in another range than their key's, or at a replica other than the head.
+/// The events that may arise at a replica other than the head, or that a coordinator of 0.6.0 has another range send.
 const DISPLACED_EVENTS: [&[u8]; 3] = [b"rename_from", b"move_from", b"keymiss"];
 
 /// The node at which a message has arisen.

@@ -390,6 +390,24 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         after: "few per drone",
         effect: "A mesh that has grown copies up to half of its replicas once, within placement.budget. Commands then cost less.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_7,
+        subject: Subject::Behaviour,
+        name: "the roles that cluster clients see",
+        before: "by the layout",
+        after: "fixed",
+        effect: "Every cluster port is a primary, and each drone opens a replica port, by default 9234, which cluster clients \
+                 must be able to reach. Restart the cluster clients of a packed mesh after the change.",
+    },
+    ChangedDefault {
+        release: Compatibility::V0_7,
+        subject: Subject::Setting,
+        name: "client.info_scope",
+        before: "node",
+        after: "mesh",
+        effect: "INFO on the client port describes the whole mesh. A monitor that adds up all nodes must ask for `INFO node`, \
+                 unless it is redis_exporter.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.

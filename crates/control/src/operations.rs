@@ -1,5 +1,6 @@
 //! The part of the dictionary that serves operators: overrides of node settings, the progress of
-//! the mirrors and of the continuous backup, and the posts to the webhook. It needs feature level 10.
+//! the mirrors and of the continuous backup, the posts to the webhook, and what nodes report of
+//! their ports. It needs feature level 10.
 
 use std::collections::BTreeMap;
 
@@ -62,6 +63,12 @@ pub struct Operations {
     flush_reports: BTreeMap<NodeId, u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deliveries: Option<Deliveries>,
+    /// The address of each drone's replica port. It outlasts restarts, and is empty if the drone has none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    replica_ports: BTreeMap<NodeId, String>,
+    /// The last incarnation of each node that has announced the closing of its client ports.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    closings: BTreeMap<NodeId, Incarnation>,
 }
 
 /// A follower in `MESH STATUS`.
@@ -140,6 +147,15 @@ impl Operations {
             }
             Report::Flushes(report) => Ok(self.flush_reports.get(&report.node) != Some(&report.number)),
             Report::Deliveries(deliveries) => Ok(self.deliveries != *deliveries),
+            Report::ReplicaPort(_, address) if address.len() > MAX_TEXT_BYTES || address.contains(is_separator) => {
+                Err(format!("the address of a replica port must be one word of at most {MAX_TEXT_BYTES} bytes"))
+            }
+            Report::ReplicaPort(node, address) => {
+                Ok(incarnation_of(*node).is_some() && self.replica_ports.get(node) != Some(address))
+            }
+            Report::Closing(node, incarnation) => {
+                Ok(incarnation_of(*node) == Some(*incarnation) && self.closings.get(node) != Some(incarnation))
+            }
         }
     }
 
@@ -171,12 +187,29 @@ impl Operations {
                 self.flush_reports.insert(report.node, report.number);
             }
             Report::Deliveries(deliveries) => self.deliveries.clone_from(deliveries),
+            Report::ReplicaPort(node, address) => {
+                self.replica_ports.retain(|node, _| is_member(*node));
+                self.replica_ports.insert(*node, address.clone());
+            }
+            Report::Closing(node, incarnation) => {
+                self.closings.retain(|node, incarnation| incarnation_of(*node) == Some(*incarnation));
+                self.closings.insert(*node, *incarnation);
+            }
         }
     }
 
     /// What has been posted to `alerts.webhook`. None if the commander has no webhook.
     pub fn deliveries(&self) -> Option<&Deliveries> {
         self.deliveries.as_ref()
+    }
+
+    /// What a drone has reported as the address of its replica port. None until it has reported.
+    pub fn replica_port(&self, node: NodeId) -> Option<&str> {
+        self.replica_ports.get(&node).map(String::as_str)
+    }
+
+    pub(crate) fn is_closing(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.closings.get(&node) == Some(&incarnation)
     }
 
     pub(crate) fn stops(&self) -> &BTreeMap<NodeId, PlannedStop> {
@@ -215,6 +248,10 @@ impl Operations {
         });
         self.followers(now_ms).iter().filter_map(FollowerStatus::problem).chain(read_only).collect()
     }
+}
+
+fn is_separator(character: char) -> bool {
+    character.is_control() || character.is_whitespace()
 }
 
 impl FollowerStatus {

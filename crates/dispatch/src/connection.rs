@@ -373,7 +373,7 @@ fn hello_reply(state: &ConnectionState, view: &View) -> Reply {
     let drones = published.map_or(0, |published| {
         published.dictionary.roster.values().filter(|member| member.node.role == Role::Drone).count()
     });
-    let is_replica = Roles::of_port(view).is_some_and(|roles| roles.is_replica());
+    let is_replica = Roles::of_port(view).is_some_and(|roles| roles.own_primary().is_some());
     let standard = [
         ("server", text(if view.calls_itself_redis() { "redis" } else { "keyval" })),
         ("version", Reply::text(view.redis_version().to_string())),

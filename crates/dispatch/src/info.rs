@@ -5,7 +5,9 @@ use std::fmt::Write;
 use bytes::Bytes;
 
 use super::action::CommandOutcome;
-use super::cluster::roles::{OFFSET, Roles, endpoint};
+use super::cluster::host_and_port;
+use super::cluster::roles::{Roles, endpoint};
+use super::figures::{ClientTotals, Figures};
 use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
@@ -27,7 +29,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: FLAGS,
         categories: &["dangerous"],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-        summary: "Returns information and statistics about this node.",
+        summary: "Returns information and statistics about the mesh, or with the section NODE about this node.",
         work: Work::Connection(|state, view, arguments| {
             info_with_totals(state, view, arguments, ClientTotals::default()).into()
         }),
@@ -45,25 +47,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
 ];
 
-/// The gauges of the `Clients` section that [`NodeStats`] does not have.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClientTotals {
-    /// Clients that watch a key.
-    pub watching: usize,
-    /// Clients in a blocking command that has a timeout.
-    pub with_timeout: usize,
-    /// The distinct keys that clients wait for.
-    pub blocking_keys: usize,
-    /// Those of `blocking_keys` whose deletion ends a wait.
-    pub needed_keys: usize,
-}
-
 /// What the sections are written from.
 struct Input<'a> {
     view: &'a View,
     facts: &'a NodeStats,
     totals: ClientTotals,
     size: Option<&'a DataSize>,
+    max_memory: u64,
+    expired_fields: u64,
     /// The database that the client has selected.
     database: Database,
 }
@@ -91,7 +82,43 @@ const SECTIONS: [(&str, bool, Section); 14] = [
 /// Whether the arguments of `INFO` select a section.
 fn selects(arguments: &[Bytes], section: &str, is_default: bool) -> bool {
     let has = |name: &str| arguments[1..].iter().any(|argument| argument.eq_ignore_ascii_case(name.as_bytes()));
-    has(section) || has("all") || has("everything") || is_default && (arguments.len() == 1 || has("default"))
+    let names_no_section = arguments[1..].iter().all(|argument| is_node_option(argument));
+    has(section) || has("all") || has("everything") || is_default && (names_no_section || has("default"))
+}
+
+fn is_node_option(argument: &[u8]) -> bool {
+    argument.eq_ignore_ascii_case(b"node")
+}
+
+/// Whether the client collects `INFO` from every node, and adds the figures up.
+fn is_node_monitor(state: &ConnectionState) -> bool {
+    state.name == "redis_exporter"
+}
+
+/// What an `INFO` on the client port needs from the other nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct InfoRequest {
+    /// Whether it describes the asked node alone.
+    pub is_for_node: bool,
+    /// Whether it has a section with figures of other nodes, besides the key counts.
+    pub needs_peers: bool,
+    /// Whether it has the statistics of each command.
+    pub needs_commands: bool,
+}
+
+impl InfoRequest {
+    /// The request that these arguments make.
+    pub fn of(state: &ConnectionState, arguments: &[Bytes]) -> Self {
+        // With these words, the tools of 0.6.0 ask each node for its evictions.
+        let is_released_tool = arguments[1..] == ["server", "memory", "stats", "commandstats"];
+        if is_released_tool || is_node_monitor(state) || arguments[1..].iter().any(|it| is_node_option(it)) {
+            return Self { is_for_node: true, ..Self::default() };
+        }
+        let needs_commands = ["commandstats", "latencystats"].iter().any(|section| selects(arguments, section, false));
+        let shared = ["clients", "memory", "persistence", "stats", "cpu", "errorstats"];
+        let needs_peers = needs_commands || shared.iter().any(|section| selects(arguments, section, true));
+        Self { is_for_node: false, needs_peers, needs_commands }
+    }
 }
 
 /// Whether a command is an `INFO` with the keyspace section.
@@ -101,19 +128,21 @@ pub fn reports_keyspace(spec: &Spec, arguments: &[Bytes]) -> bool {
 
 /// Runs `INFO`.
 pub fn info_with_totals(state: &ConnectionState, view: &View, arguments: &[Bytes], totals: ClientTotals) -> Reply {
-    info_with_size(state, view, arguments, totals, None)
+    let facts = view.facts.as_deref().cloned().unwrap_or_default();
+    info_from(state, view, arguments, &Figures { facts, totals, max_memory: view.max_memory(), ..Figures::default() })
 }
 
-/// Runs `INFO`, with the fields about compression if `size` is given.
-pub fn info_with_size(
-    state: &ConnectionState,
-    view: &View,
-    arguments: &[Bytes],
-    totals: ClientTotals,
-    size: Option<&DataSize>,
-) -> Reply {
-    let none = NodeStats::default();
-    let input = Input { view, facts: view.facts.as_deref().unwrap_or(&none), totals, size, database: state.database };
+/// Runs `INFO` on figures that may be those of the whole mesh.
+pub fn info_from(state: &ConnectionState, view: &View, arguments: &[Bytes], figures: &Figures) -> Reply {
+    let input = Input {
+        view,
+        facts: &figures.facts,
+        totals: figures.totals,
+        size: figures.size.as_ref(),
+        max_memory: figures.max_memory,
+        expired_fields: figures.expired_fields,
+        database: state.database,
+    };
     let mut text = String::new();
     for (name, is_default, write) in SECTIONS {
         if selects(arguments, name, is_default) {
@@ -165,7 +194,7 @@ fn server(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
 pub(super) fn port(view: &View) -> u16 {
     let addresses = &view.me.addresses;
     let address = if view.door == PortKind::Plain { &addresses.client } else { &addresses.cluster };
-    super::cluster::host_and_port(address).map_or(0, |(_, port)| port)
+    host_and_port(address).map_or(0, |(_, port)| port)
 }
 
 fn clients(&Input { facts, totals, .. }: &Input<'_>, text: &mut String) {
@@ -186,7 +215,7 @@ fn clients(&Input { facts, totals, .. }: &Input<'_>, text: &mut String) {
     );
 }
 
-fn memory(&Input { view, facts, size, database, .. }: &Input<'_>, text: &mut String) {
+fn memory(&Input { view, facts, size, max_memory, database, .. }: &Input<'_>, text: &mut String) {
     let scripts = view.published.as_ref().map(|published| published.dictionary.scripts.clone()).unwrap_or_default();
     let peak = facts.peak_bytes.max(facts.used_bytes);
     let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64);
@@ -206,8 +235,8 @@ fn memory(&Input { view, facts, size, database, .. }: &Input<'_>, text: &mut Str
         "number_of_cached_scripts": scripts.scripts.len(),
         "number_of_functions": scripts.libraries.values().map(|library| library.functions.len()).sum::<usize>(),
         "number_of_libraries": scripts.libraries.len(),
-        "maxmemory": view.max_memory(),
-        "maxmemory_human": human(view.max_memory()),
+        "maxmemory": max_memory,
+        "maxmemory_human": human(max_memory),
         // Job queues read this to warn if their keys may be evicted.
         "maxmemory_policy": view.eviction_in(database).name(),
         // The replication backlog, and memory that is being freed.
@@ -275,7 +304,7 @@ fn persistence(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
     );
 }
 
-fn stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
+fn stats(&Input { facts, expired_fields, .. }: &Input<'_>, text: &mut String) {
     let denials = |reason| facts.acl_denials.get(reason).copied().unwrap_or(0);
     lines!(text,
         "total_connections_received": facts.connections,
@@ -287,6 +316,9 @@ fn stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
         "instantaneous_output_kbps": format_args!("{:.2}", facts.bytes_out_per_second as f64 / 1024.0),
         "rejected_connections": facts.connections_refused,
         "expired_keys": facts.expired,
+        // Valkey's name, and Redis's.
+        "expired_fields": expired_fields,
+        "expired_subkeys": expired_fields,
         "evicted_keys": facts.evicted,
         "evicted_clients": facts.clients_evicted,
         "keyspace_hits": facts.hits,
@@ -309,15 +341,15 @@ fn stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
 
 fn replication(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
     let roles = Roles::of_port(view);
-    match &roles {
-        Some(roles) if roles.is_replica() => replica_role(roles.primary, text),
-        Some(roles) => primary_role(&roles.connected_replicas(), text),
-        None => primary_role(&[], text),
+    let offset = roles.as_ref().map_or(0, Roles::offset);
+    match roles.as_ref().and_then(Roles::own_primary) {
+        Some(primary) => replica_role(primary, offset, text),
+        None => primary_role(roles.as_ref(), text),
     }
     lines!(text,
         "master_failover_state": "no-failover",
         "master_replid": format_args!("{:040x}", view.mesh().map_or(0, |mesh| mesh.0)),
-        "master_repl_offset": if roles.is_some() { OFFSET } else { 0 },
+        "master_repl_offset": offset,
         "second_repl_offset": -1,
         "repl_backlog_active": 0,
         // What this node has sent to other replicas since it started.
@@ -331,15 +363,17 @@ fn replication(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
     );
 }
 
-fn primary_role(replicas: &[&Member], text: &mut String) {
+fn primary_role(roles: Option<&Roles<'_>>, text: &mut String) {
+    let replicas = roles.map(Roles::connected_replicas).unwrap_or_default();
+    let offset = roles.map_or(0, Roles::offset);
     lines!(text, "role": "master", "connected_slaves": replicas.len());
     for (index, replica) in replicas.iter().enumerate() {
-        let (host, port) = endpoint(replica);
-        *text += &format!("slave{index}:ip={host},port={port},state=online,offset={OFFSET},lag=0\r\n");
+        let (host, port) = host_and_port(replica.address).unwrap_or_default();
+        *text += &format!("slave{index}:ip={host},port={port},state=online,offset={offset},lag=0\r\n");
     }
 }
 
-fn replica_role(primary: &Member, text: &mut String) {
+fn replica_role(primary: &Member, offset: i64, text: &mut String) {
     let (host, port) = endpoint(primary);
     lines!(text,
         "role": "slave",
@@ -347,7 +381,7 @@ fn replica_role(primary: &Member, text: &mut String) {
         "master_port": port,
         "master_link_status": if primary.serves() { "up" } else { "down" },
         "master_sync_in_progress": 0,
-        "slave_repl_offset": OFFSET,
+        "slave_repl_offset": offset,
         "slave_read_only": 1,
         "connected_slaves": 0,
     );

@@ -27,6 +27,8 @@ pub mod deprecated;
 mod diagnostics;
 mod discovery;
 mod fan_out;
+#[doc(hidden)]
+pub mod figures;
 mod help;
 mod info;
 mod json;
@@ -67,7 +69,7 @@ mod tests;
 
 /// Recognizes client libraries that need a reply of their own.
 pub mod libraries {
-    pub use crate::discovery::{is_go_redis_probe, reads_search_arrays, subscribes_on_one_node};
+    pub use crate::discovery::{is_go_redis_probe, knows_only_primaries_with_slots, reads_search_arrays, subscribes_on_one_node};
 }
 
 #[doc(hidden)]
@@ -78,7 +80,9 @@ pub use database::{Layout, plan_in};
 pub use deprecated::{Scope, execute};
 pub use fan_out::Reach;
 #[doc(hidden)]
-pub use info::{ClientTotals, info_with_size, info_with_totals};
+pub use figures::ClientTotals;
+#[doc(hidden)]
+pub use info::{InfoRequest, info_from, info_with_totals};
 use keyval_engine::commands::glob;
 pub use keyval_engine::commands::{Executed, KeyMap, errors};
 #[allow(deprecated)]

@@ -81,7 +81,7 @@ pub(super) fn plan_by(
         Route::Keys if spec.flags.has(Flags::NO_MANDATORY_KEYS) && keys(spec, &arguments).next().is_none() => {
             // A cluster client sends a script without keys to any node, and could not follow a redirection.
             let headed = locator.ranges().find(|range| reach.covers(*range));
-            Ok(one(spec, arguments, headed.unwrap_or(RangeId(0))))
+            Ok(one(spec, arguments, headed.map_or(Address::Coordinator(Database::ZERO), Address::Range)))
         }
         Route::Keys => in_one_slot(spec, arguments, locator),
         Route::Split(join) => split(spec, arguments, locator, reach, join),

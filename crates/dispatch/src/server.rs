@@ -63,7 +63,14 @@ pub(super) const COMMANDS: &[Spec] = &[
 pub fn runs_alone(spec: &Spec) -> bool {
     matches!(
         spec.name,
-        "config|set" | "config|resetstat" | "save" | "bgsave" | "bgrewriteaof" | "shutdown" | "client|no-touch"
+        "config|set"
+            | "config|resetstat"
+            | "save"
+            | "bgsave"
+            | "bgrewriteaof"
+            | "shutdown"
+            | "client|no-touch"
+            | "sentinel|failover"
     ) || matches!(need(spec), Some(Need::Statistics | Need::Logs))
 }
 

@@ -15,6 +15,8 @@ use keyval_os::output::table;
 /// Offsets of the other ports from the client port.
 const CLUSTER: u16 = 1_000;
 const CONSOLE: u16 = 2_000;
+/// The default of `cluster.replica_listen`.
+const REPLICA: u16 = 3_000;
 const PEER: u16 = 10_000;
 
 /// The configuration of a node that is to be started.
@@ -118,7 +120,7 @@ pub fn route_through_proxies(nodes: &mut [NodePlan], proxies: &[String]) {
 
 /// Whether all ports that `count` nodes would use are free.
 pub fn is_free(port: u16, count: u16) -> bool {
-    let offsets = [0, CLUSTER, CONSOLE, PEER];
+    let offsets = [0, CLUSTER, CONSOLE, REPLICA, PEER];
     let mut ports = offsets.iter().flat_map(|offset| (0..count).map(move |place| port + offset + place));
     ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }

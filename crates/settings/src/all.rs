@@ -8,6 +8,7 @@ use keyval_control::compatibility::Compatibility;
 use keyval_control::spread::Spread;
 use keyval_types::CompressionMode;
 
+use crate::replica_port::ReplicaListen;
 use crate::{BackupSettings, Container, Discovery, Key, Secret, Settings, SocketPermissions, keys};
 
 /// The released [`Settings`], whose shape is fixed, and all later ones. It dereferences to the former, so that code reads any setting
@@ -39,8 +40,14 @@ pub struct AllSettings {
     pub client_discovery: Discovery,
     /// `cluster.all_keyspace_events`.
     pub cluster_all_keyspace_events: bool,
+    /// `cluster.replica_listen`.
+    pub cluster_replica_listen: ReplicaListen,
+    /// `cluster.replica_announce`.
+    pub cluster_replica_announce: String,
     /// `client.list_scope`.
-    pub client_list_scope: ListScope,
+    pub client_list_scope: ReportScope,
+    /// `client.info_scope`.
+    pub client_info_scope: ReportScope,
     /// `mesh.next_secret`.
     pub mesh_next_secret: Secret,
     /// `mesh.next_secret_file`.
@@ -174,13 +181,13 @@ pub enum WebhookFormat {
     Alertmanager,
 }
 
-/// Whose clients `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` cover on the client port.
+/// Which nodes a command such as `CLIENT LIST` or `INFO` covers on the client port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ListScope {
-    /// Those of every node.
+pub enum ReportScope {
+    /// Every node.
     #[default]
     Mesh,
-    /// Those of the asked node.
+    /// The asked node.
     Node,
 }
 

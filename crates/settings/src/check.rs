@@ -7,6 +7,7 @@ use std::time::Duration;
 use keyval_messages::ownership::{GiveUp, Role};
 use keyval_types::SLOTS;
 
+use super::replica_port::ReplicaListen;
 use super::text::Text;
 use super::{AllSettings, GroupSettings, ScriptSettings, SettingsError, address, keys};
 
@@ -194,16 +195,26 @@ fn check_alerts(settings: &AllSettings) -> Verdict {
     require(settings, url.is_empty() || is_url, &["alerts.webhook"], || "expected an http:// or https:// URL".into())
 }
 
+const NOT_CONCRETE: &str = "must be one address that others can reach: host or host:port, and not 0.0.0.0";
+
 fn check_ports(settings: &AllSettings) -> Verdict {
     require(settings, !settings.is_client_port_off || settings.client_socket.is_some(), &["client.listen"], || {
         "needs client.socket, or no client could connect".into()
     })?;
-    let doors: [(&str, &str, SocketAddr, &str); 4] = [
+    let mut doors: Vec<(&str, &str, SocketAddr, &str)> = vec![
         ("client.listen", "client.announce", settings.client.listen, &settings.client.announce),
         ("cluster.listen", "cluster.announce", settings.cluster.listen, &settings.cluster.announce),
         ("console.listen", "console.announce", settings.console.listen, &settings.console.announce),
         ("peer.listen", "peer.announce", settings.peer.listen, &settings.peer.announce),
     ];
+    // Settings that were valid before the replica port existed stay so. If its default port is taken, the node runs without it.
+    if let ReplicaListen::At(listen) = settings.cluster_replica_listen {
+        doors.push(("cluster.replica_listen", "cluster.replica_announce", listen, &settings.cluster_replica_announce));
+    }
+    let announce = &settings.cluster_replica_announce;
+    require(settings, announce.is_empty() || address::is_concrete(announce), &["cluster.replica_announce"], || {
+        NOT_CONCRETE.into()
+    })?;
     let mut taken: BTreeMap<u16, Vec<(&str, SocketAddr)>> = BTreeMap::new();
     let is_off = |key: &str| match key {
         "client.listen" => settings.is_client_port_off,
@@ -215,7 +226,7 @@ fn check_ports(settings: &AllSettings) -> Verdict {
             "needs a fixed port, because other nodes must know it in advance".into()
         })?;
         require(settings, announce.is_empty() || address::is_concrete(announce), &[announce_key], || {
-            "must be one address that others can reach: host or host:port, and not 0.0.0.0".into()
+            NOT_CONCRETE.into()
         })?;
         let others = taken.entry(listen.port()).or_default();
         let clash = others.iter().find(|(_, other)| {

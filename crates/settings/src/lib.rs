@@ -27,6 +27,7 @@ mod load;
 mod log_level;
 mod memory;
 mod redis_conf;
+mod replica_port;
 mod secret_files;
 mod sections;
 mod sentinel;
@@ -43,7 +44,7 @@ use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, NodeId, Timing, Version};
 
 pub use all::{
-    AllSettings, GroupSettings, ListScope, MultiKey, OnByDefault, Ordering, RecoverySettings, ScriptSettings,
+    AllSettings, GroupSettings, MultiKey, OnByDefault, Ordering, RecoverySettings, ReportScope, ScriptSettings,
     WebhookFormat, WorkerThreshold,
 };
 pub use backup::{BackupSettings, Skipped};

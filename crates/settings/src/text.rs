@@ -9,7 +9,7 @@ use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::{CompressionMode, Eviction};
 
 use super::{
-    ArchiveMode, Discovery, ListScope, LogFormat, MultiKey, OnTerm, Ordering, Secret, TlsMode, WebhookFormat,
+    ArchiveMode, Discovery, LogFormat, MultiKey, OnTerm, Ordering, ReportScope, Secret, TlsMode, WebhookFormat,
     WorkerThreshold, units,
 };
 
@@ -249,7 +249,7 @@ words!(ArchiveMode: "off" => Self::Off, "behind" => Self::Behind, "through" => S
 words!(Discovery: "auto" => Self::Auto, "all" => Self::All, "off" => Self::Off);
 words!(TlsMode: "required" => Self::Required, "optional" => Self::Optional);
 words!(WebhookFormat: "keyval" => Self::Keyval, "slack" => Self::Slack, "alertmanager" => Self::Alertmanager);
-words!(ListScope: "mesh" => Self::Mesh, "node" => Self::Node);
+words!(ReportScope: "mesh" => Self::Mesh, "node" => Self::Node);
 words!(Spread: "always" => Self::Always, "never" => Self::Never, "auto" => Self::Auto);
 words!(MultiKey: "atomic" => Self::Atomic, "split" => Self::Split);
 words!(Ordering: "causal" => Self::Causal, "strict" => Self::Strict, "slot" => Self::Slot);

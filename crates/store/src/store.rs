@@ -373,6 +373,12 @@ impl Store {
         self.shared.memory.gone()
     }
 
+    /// How many fields of hashes this store's heads have deleted because they expired.
+    #[doc(hidden)]
+    pub fn expired_fields(&self) -> u64 {
+        self.shared.memory.expired_fields()
+    }
+
     /// The bytes that count toward the memory limit: all keys and values in this store.
     pub fn used_bytes(&self) -> usize {
         self.shared.memory.held()

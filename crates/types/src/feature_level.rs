@@ -204,6 +204,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const WHOLE_OPERANDS: Self = Self::SLOW_DISKS;
 
+    /// Lets nodes report their replica ports and the closing of their ports, and ask each other for the figures of `INFO`.
+    #[doc(hidden)]
+    pub const STEADY_ENDPOINTS: Self = Self::SLOW_DISKS;
+
     /// Lets nodes report how long their disks take to sync, and lets a full copy bypass a slow replica.
     #[doc(hidden)]
     pub const SLOW_DISKS: Self = Self(13);

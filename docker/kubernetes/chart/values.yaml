@@ -123,7 +123,7 @@ service:
 # The mesh's pods always reach each other, and nothing else reaches the peer port. The lists have the form of a NetworkPolicy's `from`.
 networkPolicy:
   enabled: true
-  # Who may reach the client and cluster ports. The default is every pod in the cluster.
+  # Who may reach the client, cluster and replica ports. The default is every pod in the cluster.
   clients:
     - namespaceSelector: {}
   # Who may reach the HTTP console and its metrics. The default is every pod in the namespace.

@@ -1,7 +1,7 @@
 //! Accepts client connections, and passes new and moving ones to the workers that should serve them.
 //!
-//! Each worker has a gateway that owns the sessions of its thread. The first gateway also listens on the client and
-//! cluster ports, and on the Unix socket. Once a second, each looks for sessions past their deadline: no first command,
+//! Each worker has a gateway that owns the sessions of its thread. The first gateway also listens on the client,
+//! cluster and replica ports, and on the Unix socket. Once a second, each looks for sessions past their deadline: no first command,
 //! an incomplete command, or unread replies.
 
 use std::cell::RefCell;
@@ -18,7 +18,6 @@ use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, 
 use actix_rt::time::{sleep, timeout};
 use keyval_control::workers::WorkerLoad;
 use keyval_dispatch::errors;
-use keyval_dispatch::view::PortKind;
 use keyval_messages::client::Reply;
 use keyval_resp::{self as resp, Protocol};
 use tokio::io::AsyncWriteExt;
@@ -30,6 +29,7 @@ use crate::actors::client::announcer;
 use crate::actors::client::balancer;
 use crate::actors::client::load_meter::LoadMeter;
 use crate::actors::client::mesh_clients;
+use crate::actors::client::replica_port;
 use crate::actors::client::router::Router;
 use crate::actors::client::sentinel;
 use crate::actors::client::session::{
@@ -39,7 +39,7 @@ use crate::actors::runtime::accept::{ACCEPT_RETRY_DELAY, Handshakes};
 use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::addresses::GatewayAddress;
-use crate::actors::state::clients::Client;
+use crate::actors::state::clients::{Client, Endpoint};
 use crate::actors::state::messages::{Close, UsersChanged, WorkersChanged};
 use crate::actors::state::node::Node;
 use crate::actors::state::tls::{Port, Tls};
@@ -90,7 +90,7 @@ pub(super) struct MeasureLoad(pub oneshot::Sender<WorkerLoad>);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Open {
-    listeners: Vec<(Listener, PortKind)>,
+    listeners: Vec<(Listener, Endpoint)>,
     socket: Option<UnixSocket>,
     gateways: Vec<Addr<Gateway>>,
 }
@@ -151,7 +151,7 @@ impl Gateway {
             workers_changed: gateway.clone().recipient(),
         };
         node.set_gateways(gateways.iter().map(address).collect());
-        let ports = [(client, PortKind::Plain), (cluster, PortKind::Cluster)];
+        let ports = [(client, Endpoint::Client), (cluster, Endpoint::Cluster)];
         let listeners = ports.into_iter().filter_map(|(listener, kind)| Some((listener?, kind))).collect();
         deliver(&gateways[0], Open { listeners, socket, gateways: gateways.clone() });
         actix_rt::spawn(balancer::run(node.clone(), gateways.clone()));
@@ -189,7 +189,7 @@ impl Gateway {
 async fn listen(
     node: Arc<Node>,
     listener: Listener,
-    port: PortKind,
+    port: Endpoint,
     gateways: Rc<[Addr<Gateway>]>,
     handshakes: Rc<Handshakes>,
 ) {
@@ -220,6 +220,12 @@ async fn listen(
     }
 }
 
+async fn listen_as_replica(node: Arc<Node>, gateways: Rc<[Addr<Gateway>]>, handshakes: Rc<Handshakes>) {
+    if let Some(listener) = replica_port::open(&node).await {
+        listen(node, listener, Endpoint::Replica, gateways, handshakes).await;
+    }
+}
+
 /// Serves the Unix socket like the client port, but without TLS: the permissions of its file decide who may connect.
 async fn listen_on_socket(node: Arc<Node>, socket: UnixSocket, gateways: Rc<[Addr<Gateway>]>) {
     let listener = match UnixListener::from_std(socket.listener) {
@@ -244,7 +250,7 @@ async fn listen_on_socket(node: Arc<Node>, socket: UnixSocket, gateways: Rc<[Add
             let Ok(stream) = stream.attach() else { continue };
             start_rejection(&rejections, stream, refusal).await;
         } else {
-            let client = node.clients.register(node.me.id, from, from, PortKind::Plain, node.now().wall_ms);
+            let client = node.clients.register(node.me.id, from, from, Endpoint::Client, node.now().wall_ms);
             client.socket_address.get_or_init(|| address.clone());
             send_to_worker(&node, &gateways, Connected { stream, client, origin: Origin::UnixSocket });
         }
@@ -276,7 +282,7 @@ async fn accept_tls(
     tls: Arc<Tls>,
     stream: Stream,
     from: SocketAddr,
-    port: PortKind,
+    port: Endpoint,
     gateways: Rc<[Addr<Gateway>]>,
 ) {
     let Ok(stream) = tls.accept(stream, Port::Client, TLS_REQUIRED).await else { return };
@@ -288,7 +294,7 @@ async fn accept_tls(
 }
 
 /// Registers a client, and passes its connection to the gateway of its worker.
-fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: PortKind, gateways: &[Addr<Gateway>]) {
+fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: Endpoint, gateways: &[Addr<Gateway>]) {
     let local = stream.local_addr().unwrap_or(from);
     let Ok(stream) = stream.detach() else { return };
     let client = node.clients.register(node.me.id, from, local, port, node.now().wall_ms);
@@ -317,7 +323,7 @@ pub fn connect_in_process(
     }
     let pair = UnixStream::pair().and_then(|(ours, theirs)| Ok((ours, detach_unix(theirs)?)));
     let (ours, stream) = pair.map_err(|error| Reply::error(format!("TRYAGAIN cannot open a session: {error}")))?;
-    let client = node.clients.register(node.me.id, from, local, PortKind::Plain, node.now().wall_ms);
+    let client = node.clients.register(node.me.id, from, local, Endpoint::Client, node.now().wall_ms);
     send_to_worker(node, gateways, Connected { stream, client, origin: Origin::UnixSocket });
     Ok(ours)
 }
@@ -335,7 +341,7 @@ pub fn connect_internal(node: &Node, gateways: &[Addr<Gateway>]) -> io::Result<s
     theirs.set_nonblocking(true)?;
     let stream = DetachedStream::Socket(OwnedFd::from(theirs).into());
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let client = node.clients.register(node.me.id, address, address, PortKind::Plain, node.now().wall_ms);
+    let client = node.clients.register(node.me.id, address, address, Endpoint::Client, node.now().wall_ms);
     node.clients.mark_internal(&client);
     send_to_worker(node, gateways, Connected { stream, client, origin: Origin::UnixSocket });
     Ok(ours)
@@ -387,6 +393,8 @@ impl Handler<Open> for Gateway {
             let listening = listen(self.node.clone(), listener, port, gateways.clone(), handshakes.clone());
             context.spawn(listening.into_actor(self));
         }
+        let listening = listen_as_replica(self.node.clone(), gateways.clone(), handshakes);
+        context.spawn(listening.into_actor(self));
         if let Some(socket) = socket {
             context.spawn(listen_on_socket(self.node.clone(), socket, gateways.clone()).into_actor(self));
         }

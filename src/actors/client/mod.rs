@@ -10,6 +10,7 @@ mod group_orders;
 mod load_meter;
 mod mesh_clients;
 mod pin_zero;
+mod replica_port;
 pub mod router;
 pub mod script_orders;
 mod search;

@@ -9,20 +9,35 @@ use actix_rt::time::timeout;
 use keyval_dispatch::server::ServerAction;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
+use keyval_messages::node::figures::GetFigures;
 use keyval_messages::ownership::Order;
 use keyval_messages::tasks::Task;
 use keyval_types::{NodeId, Version};
 
 use super::script_orders::{send_order, uncertain};
 use crate::actors::control::tasks;
-use crate::actors::state::info;
+use crate::actors::state::clients::Endpoint;
 use crate::actors::state::node::Node;
+use crate::actors::state::{info, mesh_figures};
 
 /// How long `CONFIG SET` waits for the commander. Longer than the ownership state machine's own timeout for the request.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Background work, such as a `SAVE`, that must finish before the command replies.
 pub type Pending = Pin<Box<dyn Future<Output = Result<(), Reply>>>>;
+
+/// Like [`start`], for a client of an endpoint. `CONFIG RESETSTAT` resets what its `INFO` reports.
+pub fn start_for(node: &Arc<Node>, endpoint: Endpoint, action: ServerAction) -> Option<Pending> {
+    if action != ServerAction::ResetStats || !node.reports_on_mesh(endpoint) {
+        return start(node, action);
+    }
+    info::reset_stats(node);
+    let node = node.clone();
+    Some(Box::pin(async move {
+        mesh_figures::survey(&node, GetFigures { resets: true, with_commands: false }).await;
+        Ok(())
+    }))
+}
 
 pub fn start(node: &Arc<Node>, action: ServerAction) -> Option<Pending> {
     let node = node.clone();

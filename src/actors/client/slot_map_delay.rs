@@ -3,12 +3,16 @@
 //! The clients of a killed node ask the survivors for the slot map within milliseconds, before any heartbeat is missed.
 //! Given the old map, they would return to the dead head and give up. So a node whose link to a head has just broken
 //! delays the reply until the link is back, the ranges have new heads, or a timeout passes.
+//!
+//! A reply also waits for a new head to record its replica port, because some clients never read the map again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
+use keyval_dispatch::cluster::{has_fixed_roles, heads_a_slot};
+use keyval_messages::ownership::Member;
 use keyval_types::{Instant, NodeId};
 
 use crate::actors::state::node::Node;
@@ -30,13 +34,16 @@ pub struct SlotMapDelay {
 impl SlotMapDelay {
     /// Returns a delay if a slot map reply should wait now, because the connection to a head has just broken.
     pub fn of(node: &Arc<Node>) -> Option<Self> {
-        deadline(node)?;
+        if deadline(node).is_none() && !lacks_replica_port(node) {
+            return None;
+        }
         let delayed = node.lost_peers.delayed_replies.fetch_add(1, Ordering::Relaxed);
         let delay = Self { node: node.clone() };
         (delayed < MAX_DELAYED_REPLIES).then_some(delay)
     }
 
     pub async fn wait(self, node: &Node) {
+        let _ = timeout(MAX_DELAY, node.wait_until(|node| !lacks_replica_port(node))).await;
         loop {
             let changed = node.changed();
             let Some(deadline) = deadline(node) else { return };
@@ -49,6 +56,16 @@ impl Drop for SlotMapDelay {
     fn drop(&mut self) {
         self.node.lost_peers.delayed_replies.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// Whether a drone that heads slots has yet to report its replica port.
+fn lacks_replica_port(node: &Node) -> bool {
+    let Some(published) = node.observed().filter(|_| node.environment.has_sockets()) else { return false };
+    let dictionary = &published.dictionary;
+    let is_unreported =
+        |drone: &&Member| drone.serves() && dictionary.operations().replica_port(drone.node.id).is_none();
+    has_fixed_roles(dictionary)
+        && dictionary.drones().filter(is_unreported).any(|drone| heads_a_slot(dictionary, drone.node.id))
 }
 
 /// When the delay ends at the latest, or `None` if no head was lost recently.

@@ -75,6 +75,11 @@ pub enum Signals {
 }
 
 impl Environment {
+    /// Whether the node can open further ports while it runs.
+    pub fn has_sockets(&self) -> bool {
+        matches!(self, Self::Real)
+    }
+
     pub fn now(&self) -> Now {
         match self {
             Self::Real => clock::now(),

@@ -30,6 +30,23 @@ use crate::actors::state::pushes::PushQueue;
 /// Bounds the error statistics, because a script can make up error codes. Further codes count as `ERR`.
 const MAX_ERROR_CODES: usize = 128;
 
+/// Where a client has connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Endpoint {
+    /// The client port, the Unix socket, or a session within the process.
+    Client,
+    Cluster,
+    /// Serves like the cluster port, but is shown as a replica and forwards reads.
+    Replica,
+}
+
+impl Endpoint {
+    #[inline]
+    pub fn kind(self) -> PortKind {
+        if self == Self::Client { PortKind::Plain } else { PortKind::Cluster }
+    }
+}
+
 #[derive(Debug)]
 pub struct Client {
     /// The id that `CLIENT ID` reports. A process never reuses one (`client_ids`).
@@ -40,8 +57,7 @@ pub struct Client {
     pub local: SocketAddr,
     /// `PATH:0` for a client of the Unix socket. `CLIENT LIST` shows it for both addresses.
     pub socket_address: OnceLock<Arc<str>>,
-    /// The port to which the client connected.
-    pub port: PortKind,
+    pub endpoint: Endpoint,
     pub pushes: PushQueue,
     pub signals: SignalQueue,
     pub meter: ClientMeter,
@@ -165,7 +181,7 @@ impl Clients {
         node: NodeId,
         from: SocketAddr,
         local: SocketAddr,
-        port: PortKind,
+        endpoint: Endpoint,
         since_ms: u64,
     ) -> Arc<Client> {
         // A dual-stack socket reports an IPv4 address as `::ffff:a.b.c.d`.
@@ -178,7 +194,7 @@ impl Clients {
             from,
             local,
             socket_address: OnceLock::new(),
-            port,
+            endpoint,
             pushes: PushQueue::default(),
             signals: SignalQueue::default(),
             since_ms,
@@ -225,7 +241,14 @@ impl Clients {
 
     /// The clients that have connected to a port.
     pub fn of_port(&self, port: PortKind) -> Vec<Arc<Client>> {
-        lock(&self.all).values().filter(|client| client.port == port).cloned().collect()
+        lock(&self.all).values().filter(|client| client.endpoint.kind() == port).cloned().collect()
+    }
+
+    /// When a client of the client port last sent a command, in Unix milliseconds.
+    pub fn last_activity_ms(&self) -> u64 {
+        let all = lock(&self.all);
+        let clients = all.values().filter(|client| client.endpoint == Endpoint::Client && !client.is_internal());
+        clients.map(|client| client.active_ms.load(Ordering::Relaxed)).max().unwrap_or(0)
     }
 
     /// Marks a client as killed, which hides it from the list.

@@ -110,6 +110,7 @@ pub fn reset_stats(node: &Node) {
     let mut facts = facts(node);
     facts.command_stats = command_stats(node);
     node.activity.peak_bytes.store(facts.used_bytes, Relaxed);
+    node.server.expired_fields_at_reset.store(node.sum(|stats| &stats.expired_fields), Relaxed);
     *lock(&node.server.stats_at_reset) = facts;
 }
 

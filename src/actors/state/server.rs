@@ -11,6 +11,7 @@ use keyval_types::{Instant, Now};
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::peer_figures::PeerFigures;
 use crate::io::sockets;
 
 /// The fewest file descriptors that are reserved for uses other than clients: files, the console, and six connections per peer.
@@ -28,6 +29,9 @@ pub struct ServerState {
     idle_timeout_ms: AtomicU64,
     /// The counters at the last `CONFIG RESETSTAT`.
     pub stats_at_reset: Mutex<NodeStats>,
+    pub expired_fields_at_reset: AtomicU64,
+    /// What the other nodes have last reported for `INFO`.
+    pub peer_figures: PeerFigures,
     /// The time of the last successful save, in Unix seconds, for `LASTSAVE`.
     pub last_save_s: AtomicU64,
     pub is_saving: AtomicBool,

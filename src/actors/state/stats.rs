@@ -35,6 +35,7 @@ pub struct WorkerStats {
     /// Keys in all replicas on this worker.
     pub held_keys: AtomicU64,
     pub expired: AtomicU64,
+    pub expired_fields: AtomicU64,
     pub evicted: AtomicU64,
     /// Commands that have waited for a cross-range transaction.
     pub lock_waits: AtomicU64,

@@ -4,71 +4,118 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_control::compatibility::Compatibility;
+use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_control::spread::Spread;
-use keyval_dispatch::cluster::has_single_head;
+use keyval_dispatch::cluster::{followed_by, has_fixed_roles, has_single_head, heads_a_slot};
 use keyval_dispatch::connection::{self, CommandOutcome, Need};
-use keyval_dispatch::view::{ConnectionState, Identity, NodeStats, PortKind, View};
-use keyval_dispatch::{Spec, info_with_size, sentinel};
-use keyval_settings::Settings;
+use keyval_dispatch::view::{ConnectionState, Identity, View};
+use keyval_dispatch::{InfoRequest, Spec, info_from, sentinel};
+use keyval_settings::{ReportScope, Settings};
 use keyval_types::NodeId;
 
 use crate::actors::runtime::sync::lock;
-use crate::actors::state::data_size;
+use crate::actors::state::clients::Endpoint;
 use crate::actors::state::info;
+use crate::actors::state::mesh_figures;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
 use keyval_control::operations::READ_ONLY;
 
 impl Node {
     /// Runs a connection command, with what the node knows beyond the view.
+    ///
+    /// `INFO` reports what was last heard of other nodes. The caller of a script has no `endpoint`, and gets this node's figures.
     pub fn run_command(
         &self,
         state: &mut ConnectionState,
-        view: &View,
+        (view, endpoint): (&View, Option<Endpoint>),
         spec: &Spec,
         arguments: &[Bytes],
     ) -> CommandOutcome {
-        match spec.name {
-            "info" => info_with_size(state, view, arguments, self.clients.totals(), Some(&data_size::of(self))).into(),
-            _ => self.clients.run(state, view, spec, arguments),
+        if spec.name != "info" {
+            return self.clients.run(state, view, spec, arguments);
         }
+        let mut figures = mesh_figures::own(self, view.facts.as_deref().cloned().unwrap_or_default());
+        if let Some(published) = &view.published {
+            let head = self.head_in_info(&published.dictionary, endpoint.unwrap_or(Endpoint::Client), state, arguments);
+            lock(&self.activity.key_counts).apply(&mut figures.facts, published, head);
+        }
+        if endpoint.is_some_and(|endpoint| self.info_request(endpoint, state, arguments).needs_peers) {
+            mesh_figures::add_peers(self, &mut figures);
+        }
+        info_from(state, view, arguments, &figures).into()
+    }
+
+    /// Whether `INFO` and `CONFIG RESETSTAT` cover the whole mesh.
+    pub fn reports_on_mesh(&self, endpoint: Endpoint) -> bool {
+        endpoint == Endpoint::Client && self.settings.client_info_scope == ReportScope::Mesh
+    }
+
+    pub fn info_request(&self, endpoint: Endpoint, state: &ConnectionState, arguments: &[Bytes]) -> InfoRequest {
+        if self.reports_on_mesh(endpoint) { InfoRequest::of(state, arguments) } else { InfoRequest::default() }
+    }
+
+    /// The node whose ranges an `INFO` counts the keys of. None for the whole mesh.
+    pub fn head_in_info(
+        &self,
+        dictionary: &Dictionary,
+        endpoint: Endpoint,
+        state: &ConnectionState,
+        arguments: &[Bytes],
+    ) -> Option<NodeId> {
+        if self.reports_on_mesh(endpoint) && InfoRequest::of(state, arguments).is_for_node {
+            return Some(self.me.id);
+        }
+        counted_head(dictionary, self.me.id, endpoint)
     }
 }
 
 /// The view for a command of the client with this id. `published` is the caller's snapshot of the mesh.
-pub fn view_for(node: &Node, spec: &Spec, client: u64, port: PortKind, published: Option<&Arc<Published>>) -> View {
+pub fn view_for(node: &Node, spec: &Spec, client: u64, endpoint: Endpoint, published: Option<&Arc<Published>>) -> View {
     let need = connection::need(spec);
     let facts_need = need.filter(|need| !matches!(need, Need::Clients | Need::Client));
+    let mut me = if need == Some(Need::Settings) {
+        Arc::new(identity(node, published))
+    } else {
+        node.settings.identity().clone()
+    };
+    if endpoint == Endpoint::Replica {
+        let address = node.settings.replica_address(&node.me.addresses.cluster);
+        Arc::make_mut(&mut me).addresses.cluster = address.expect("the node has opened its replica port");
+    }
     View {
-        me: if need == Some(Need::Settings) {
-            Arc::new(identity(node, published))
-        } else {
-            node.settings.identity().clone()
-        },
+        me,
         published: if sentinel::is_discovery(spec) { discovery_state(node) } else { published.cloned() },
-        door: port,
+        door: endpoint.kind(),
         now: node.now(),
         clients: match need {
             Some(Need::Clients) => node.clients.list(..),
             Some(Need::Client) => node.clients.list(client..=client),
             _ => Vec::new(),
         },
-        facts: facts_need.map(|need| facts(node, need, port, published)),
+        facts: facts_need.map(|need| Arc::new(info::facts_since_reset(node, need))),
     }
 }
 
-/// The node whose ranges `INFO` counts the keys of, as `DBSIZE` does. None for the whole mesh.
-pub fn counted_head(node: &Node, port: PortKind, published: &Published) -> Option<NodeId> {
-    (port == PortKind::Cluster && !has_single_head(&published.dictionary)).then_some(node.me.id)
+/// The node for whose slots an endpoint of node `me` answers.
+pub fn primary_of(dictionary: &Dictionary, me: NodeId, endpoint: Endpoint) -> NodeId {
+    match endpoint {
+        Endpoint::Replica => followed_by(dictionary, me).unwrap_or(me),
+        Endpoint::Client | Endpoint::Cluster => me,
+    }
 }
 
-fn facts(node: &Node, need: Need, port: PortKind, published: Option<&Arc<Published>>) -> Arc<NodeStats> {
-    let mut facts = info::facts_since_reset(node, need);
-    if let (Need::Statistics, Some(published)) = (need, published) {
-        lock(&node.activity.key_counts).apply(&mut facts, published, counted_head(node, port, published));
+/// The node whose ranges `DBSIZE` counts the keys of, at an endpoint of node `me`. None for the whole mesh.
+pub fn counted_head(dictionary: &Dictionary, me: NodeId, endpoint: Endpoint) -> Option<NodeId> {
+    if endpoint == Endpoint::Client {
+        return None;
     }
-    Arc::new(facts)
+    let primary = primary_of(dictionary, me, endpoint);
+    // Without fixed roles, every other cluster port is a replica of the only head.
+    let has_all_slots =
+        has_single_head(dictionary) && (!has_fixed_roles(dictionary) || heads_a_slot(dictionary, primary));
+    (!has_all_slots).then_some(primary)
 }
 
 /// The node's identity, with the mesh-wide settings in place of its own.

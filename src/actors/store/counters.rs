@@ -115,6 +115,7 @@ impl Worker {
         stats.held_keys.store(held_keys as u64, Ordering::Relaxed);
         let RemovedKeys { expired, evicted } = machine.removed_keys();
         stats.expired.store(expired, Ordering::Relaxed);
+        stats.expired_fields.store(machine.expired_fields(), Ordering::Relaxed);
         stats.evicted.store(evicted, Ordering::Relaxed);
         self.sample_lags(&machine);
     }

@@ -3,6 +3,7 @@
 mod backup_check;
 mod backup_log;
 mod backups;
+mod closing;
 mod diagnosis;
 mod failover_drill;
 #[cfg(test)]

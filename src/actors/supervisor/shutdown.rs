@@ -16,7 +16,7 @@ use keyval_messages::peer::Lane;
 use keyval_settings::OnTerm;
 use tokio::sync::oneshot;
 
-use super::{own_drain, planned_stop};
+use super::{closing, own_drain, planned_stop};
 use crate::actors::archive::monitor;
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::deliver;
@@ -92,6 +92,7 @@ fn report_unarchived(node: &Node, reason: &str) {
 
 async fn shut_down(node: &Arc<Node>) -> Exit {
     let started = node.now().instant;
+    closing::announce(node).await;
     let should_leave = node.settings.node.on_term == OnTerm::Leave && node.mesh().is_some();
     if should_leave && drain(node).await {
         return node.exit_after_leaving();
@@ -101,6 +102,7 @@ async fn shut_down(node: &Arc<Node>) -> Exit {
     if !should_leave {
         withdraw_replicas(node, handover_budget(node) - lingered).await;
     }
+    closing::wait_for_clients(node).await;
     node.close_client_ports();
     sleep(CLIENT_DRAIN_TIME).await; // deliberate delay: the grace period for replies
     // The service manager may kill the process when the grace period ends.

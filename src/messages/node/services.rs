@@ -5,6 +5,7 @@
 
 pub mod clients;
 pub mod evidence;
+pub mod figures;
 pub mod load;
 pub mod secrets;
 pub mod timeseries;
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use self::clients::{ActOnClients, ClientPage, ClientsRequest, SelectClients};
 use self::evidence::{GetKeyUses, KeyUse};
+use self::figures::{GetFigures, NodeFigures};
 use self::load::{GetGroupsReport, GetLoad, GroupsRequest, GroupsStatus, NodeLoad};
 use self::secrets::SecretProofs;
 use self::timeseries::{BlockKey, GetBlocks, GetDetails, GetDigests, PointBatch, TimeseriesRequest};
@@ -63,6 +65,8 @@ pub enum ServiceRequest {
     Trace(TraceRequest),
     /// See [`GetOrigins`]. Needs feature level 11.
     Origins,
+    /// Needs feature level 13.
+    Figures(GetFigures),
 }
 
 /// Asks a node from which IP addresses the peers that it reaches have connected to it.
@@ -100,6 +104,8 @@ pub enum ServiceResponse {
     Phases(Vec<(Phase, u64)>),
     /// The IP address, as text, from which each peer has connected to the sender.
     Origins(Vec<(NodeId, String)>),
+    /// The sender's figures for `INFO`.
+    Figures(NodeFigures),
 }
 
 /// A message without a response. All need feature level 9.
@@ -156,6 +162,7 @@ calls! {
     GetLoad => Load(NodeLoad), |_| ServiceRequest::Groups(GroupsRequest::Load);
     GetKeyUses => KeyUses(Vec<KeyUse>), |_| ServiceRequest::KeyUses;
     GetOrigins => Origins(Vec<(NodeId, String)>), |_| ServiceRequest::Origins;
+    GetFigures => Figures(NodeFigures), ServiceRequest::Figures;
     TraceCommand => Phases(Vec<(Phase, u64)>), |call| ServiceRequest::Trace(TraceRequest::Command(call));
     GetSlowest => Report(String), |call| ServiceRequest::Trace(TraceRequest::Slowest(call));
     SelectClients => ClientPage(ClientPage), |call| ServiceRequest::Clients(ClientsRequest::Select(call));

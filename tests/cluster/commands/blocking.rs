@@ -151,6 +151,7 @@ fn a_blocked_client_is_listed_outlasts_the_idle_timeout_and_can_be_unblocked() {
 #[test]
 fn clients_of_both_ports_keep_waiting_through_a_move() {
     let mut mesh = settled(Plan::of(2, 1).spread());
+    mesh.until_redirecting();
     let keys: Vec<(String, usize)> =
         (0..24).map(|number| format!("k{number}")).map(|key| (key.clone(), mesh.holders(0, &key)[0])).collect();
     let mut waiters = Vec::new();

@@ -83,6 +83,7 @@ fn assert_script(client: &mut Client, tag: &str) {
 #[test]
 fn commands_with_movable_keys_run_on_every_worker_and_are_forwarded_or_redirected() {
     let mesh = settled(Plan::of(3, 2));
+    mesh.until_redirecting();
     let mut client = connect(&mesh.nodes[0].client);
     for tag in (0..24).map(|number| format!("{{{number}}}")) {
         assert_script(&mut client, &tag);
@@ -98,6 +99,7 @@ fn commands_with_movable_keys_run_on_every_worker_and_are_forwarded_or_redirecte
 #[test]
 fn a_replica_serves_typed_reads_with_read_any() {
     let mesh = settled(Plan::of(3, 2).with("KEYVAL__REPLICATION__READ_ANY", "true"));
+    mesh.until_redirecting();
     let tag = tag_where(&mesh, |replicas| replicas[1] == 0);
     assert_script(&mut connect(&mesh.nodes[0].client), &tag);
     let members: String = (0..500).map(|number| format!(" {number} member{number}")).collect();

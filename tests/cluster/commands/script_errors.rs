@@ -1,17 +1,12 @@
 //! A script may fail with the words of any error on which the mesh acts. It runs once, its client gets the error unchanged, and the
 //! commands behind it run.
 
-use std::time::Duration;
-
 use keyval_engine::commands::errors;
 use keyval_engine::commands::signal::error_text;
 use keyval_messages::response::Rejection;
 
 use crate::client::{Client, Reply};
 use crate::commands::cross_range::{connect, plan, start};
-use crate::mesh::Mesh;
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Increments all its keys, and fails with its argument.
 const BODY: &str = "for _, key in ipairs(KEYS) do redis.call('incr', key) end return {err = ARGV[1]}";
@@ -20,11 +15,12 @@ const BODY: &str = "for _, key in ipairs(KEYS) do redis.call('incr', key) end re
 const KEYS: usize = 12;
 
 /// The errors on which the mesh acts.
-fn signals(mesh: &Mesh) -> Vec<String> {
+fn signals() -> Vec<String> {
     let replies = [
         Rejection::Relocated.error(),
         Rejection::Stale.error(),
         Rejection::Oversized.error(),
+        Rejection::Escaped.error(),
         errors::try_again(),
         errors::behind_refused(),
         errors::database_moved(),
@@ -33,22 +29,8 @@ fn signals(mesh: &Mesh) -> Vec<String> {
         errors::cross_slot(),
     ];
     let mut texts: Vec<String> = replies.iter().filter_map(error_text).map(String::from).collect();
-    texts.extend(["MOVED 1 localhost:1".into(), "NOSCRIPT No matching script.".into(), escape(mesh)]);
+    texts.extend(["MOVED 1 localhost:1".into(), "NOSCRIPT No matching script.".into()]);
     texts
-}
-
-/// The error for a script that leaves its range, which only the cluster port shows.
-fn escape(mesh: &Mesh) -> String {
-    let source = "for key = 1, 50 do redis.call('get', key) end";
-    let mut replies = mesh.nodes.iter().map(|node| {
-        let mut client = Client::connect(&node.cluster, PATIENCE).expect("the node runs");
-        client.ask(&["EVAL", source, "1", "k"]).expect("a reply")
-    });
-    let found = replies.find_map(|reply| match reply {
-        Reply::Error(text) if text.starts_with("CROSSSLOT") => Some(text),
-        _ => None,
-    });
-    found.expect("the head refuses the script")
 }
 
 /// Sends the commands in one write.
@@ -81,7 +63,7 @@ fn no_error_of_a_script_steers_a_command_on_any_route() {
     // The memory exceeds a worker's limit, so the script gets a thread.
     let long = format!("local large = ('x'):rep(2e7) {BODY}");
 
-    for text in &signals(&mesh) {
+    for text in &signals() {
         for number in 0..KEYS {
             // A script that has succeeded on a key with a hash tag bypasses the router from then on.
             let key = &format!("{{{number}}}");

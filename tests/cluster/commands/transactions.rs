@@ -128,6 +128,7 @@ fn a_command_that_the_parser_skips_aborts_the_transaction() {
 #[test]
 fn the_cluster_port_redirects_a_transaction_to_the_head() {
     let mesh = settled();
+    mesh.until_redirecting();
     let holders = mesh.holders(0, "k");
     let elsewhere = &mut connect(&mesh.nodes[holders[1]].cluster);
     let moved = Reply::Error(format!("MOVED 7629 {}", mesh.nodes[holders[0]].cluster));

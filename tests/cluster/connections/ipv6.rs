@@ -25,6 +25,7 @@ fn clients_and_tools_follow_redirections_to_ipv6_addresses() {
     (0..2).for_each(|_| _ = mesh.add(0));
     mesh.until_well(0, 2, PATIENCE);
     mesh.until_settled(0, PATIENCE);
+    mesh.until_redirecting();
 
     let head = mesh.holders(0, "foo")[0];
     let port = mesh.nodes[head].cluster.rsplit_once(':').expect("a port").1;

@@ -60,6 +60,7 @@ fn any_node_takes_any_key_and_names_the_commander() {
 fn the_cluster_port_redirects_and_pipelines_keep_their_order() {
     let mesh = Mesh::of(Plan::of(3, 1).hasty());
     mesh.until_settled(0, Duration::from_secs(30));
+    mesh.until_redirecting();
     // The cluster port serves the ranges that its node heads, and redirects the rest.
     let (mut answered, mut moved) = (0, 0);
     for key in 0..60 {

@@ -93,6 +93,37 @@ fn the_primary_changes_once_when_it_is_killed_and_stays_when_it_returns() {
 }
 
 #[test]
+fn a_stopping_primary_is_replaced_while_it_serves_and_waits_for_its_clients() {
+    let mesh = start(plan(3, 2));
+    let old = agreed_primary(&mesh, &[0, 1, 2]);
+    until("the primary is recorded", PATIENCE, || {
+        ask(&mut connect(&mesh, old), "MESH WATCH 0").contains("sentinel-primary")
+    });
+    let mut subscribers = [0, 1, 2].map(|node| subscribe(&mesh, node, "SUBSCRIBE +switch-master"));
+    let mut client = connect(&mesh, old);
+    mesh.terminate(old);
+    for subscriber in &mut subscribers {
+        assert!(next_payload(subscriber).starts_with(&format!("mymaster {} ", endpoint(&mesh, old))));
+    }
+    expect(&mut client, &[("SET after-the-switch 1", "OK")]);
+    assert!(!ask(&mut client, "SENTINEL REPLICAS shop").contains(&mesh.nodes[old].client));
+    agreed_primary(&mesh, &mesh.others(old));
+}
+
+#[test]
+fn sentinel_failover_switches_to_another_drone_and_the_old_one_goes_on_serving() {
+    let mesh = start(plan(3, 2));
+    let old = agreed_primary(&mesh, &[0, 1, 2]);
+    let mut subscriber = subscribe(&mesh, old, "SUBSCRIBE +switch-master");
+    let mut client = connect(&mesh, old);
+    expect(&mut client, &[("SENTINEL FAILOVER shop", "OK"), ("SET k v", "OK")]);
+    let new = named_primary(&mesh, old).expect("a primary");
+    assert_ne!(new, old);
+    assert_eq!(agreed_primary(&mesh, &[0, 1, 2]), new);
+    assert_eq!(next_payload(&mut subscriber), format!("mymaster {} {}", endpoint(&mesh, old), endpoint(&mesh, new)));
+}
+
+#[test]
 fn a_cut_off_primary_names_nobody_and_the_others_replace_it() {
     let mesh = start(plan(3, 2).with_faults(1));
     let old = agreed_primary(&mesh, &[0, 1, 2]);

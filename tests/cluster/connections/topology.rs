@@ -1,5 +1,6 @@
 //! The push frames of `CLIENT MAINT_NOTIFICATIONS`: a client that follows only them has the right slot map.
 
+mod fixed_roles;
 mod replicas;
 
 use std::collections::BTreeSet;

@@ -446,7 +446,9 @@ impl Mesh {
 
     /// A number that a node tells in a section of INFO.
     pub fn info(&self, node: usize, section: &str, field: &str) -> u64 {
-        let Ok(Reply::Bulk(text)) = self.ask(node, &["INFO", section]) else { panic!("no INFO of node {node}") };
+        let Ok(Reply::Bulk(text)) = self.ask(node, &["INFO", section, "node"]) else {
+            panic!("no INFO of node {node}")
+        };
         let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
         value.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("no {field} in {text}"))
     }
@@ -501,6 +503,19 @@ impl Mesh {
             let Some(roster) = self.ctl(node, &["nodes"]) else { return false };
             let nodes = roster["nodes"].as_array().map_or(&[][..], Vec::as_slice);
             nodes.len() == self.nodes.len() && layout::is_settled(&status, nodes, self.plan.copies)
+        });
+    }
+
+    /// Waits until the cluster ports redirect, which they do not for a moment after a move.
+    pub fn until_redirecting(&self) {
+        let probes: Vec<String> = (0..120).map(|number| format!("TYPE k{number}")).collect();
+        let served_by = |node: &Node| {
+            let mut client = Client::connect(&node.cluster, PATIENCE * 10).expect("the node runs");
+            client.send_lines(&probes).expect("the node runs");
+            probes.iter().filter(|_| !matches!(client.reply().expect("a reply"), Reply::Error(_))).count()
+        };
+        until_every(GLANCE, "each key is served on one cluster port", PATIENCE * 10, || {
+            self.nodes.iter().map(served_by).sum::<usize>() == probes.len()
         });
     }
 

@@ -179,7 +179,7 @@ fn cache_mesh(stage: &Stage, mode: &str, limit: u32, folder: &Folder, results: &
 /// A field of `INFO`, summed over the peer's nodes.
 fn info(peer: &Peer, field: &str) -> Result<u64, String> {
     let of_node = |address: &String| {
-        let text = servers::text(servers::ask(address, &["INFO", "memory", "stats"])?);
+        let text = servers::text(servers::ask(address, &["INFO", "memory", "stats", "node"])?);
         servers::field(&text, field).parse::<u64>().map_err(|_| format!("{} reports no {field}", peer.name))
     };
     peer.addresses.iter().map(of_node).sum()

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::report::Report;
+use keyval_messages::ownership::Member;
 use keyval_types::{CompressionMode, FeatureLevel, NodeId};
 
 use crate::backups::describe_span;
@@ -33,6 +34,13 @@ impl Dictionary {
         self.return_within(node).is_some()
     }
 
+    /// Whether a node has announced that it closes its client ports, and has not restarted since.
+    #[doc(hidden)]
+    pub fn is_closing(&self, node: NodeId) -> bool {
+        let has_announced = |member: &Member| self.operations.is_closing(node, member.node.incarnation);
+        self.member(node).is_some_and(has_announced) || self.is_stopping(node)
+    }
+
     pub(crate) fn has_stopping_nodes(&self) -> bool {
         self.stopping_nodes().next().is_some()
     }
@@ -58,6 +66,7 @@ impl Dictionary {
             Report::Disturbance(report) => report.symptom.feature_level(),
             Report::Stop(..) => FeatureLevel::PLANNED_STOPS,
             Report::Flushes(_) | Report::Deliveries(_) => FeatureLevel::ALERTS,
+            Report::ReplicaPort(..) | Report::Closing(..) => FeatureLevel::STEADY_ENDPOINTS,
             Report::Progress(_, Some(progress)) if progress.failure.is_some() => FeatureLevel::FOLLOWER_FAILURES,
             Report::Progress(..) | Report::Shutdown(_) => FeatureLevel::OPERATIONS,
         };
@@ -81,6 +90,7 @@ impl Dictionary {
                 notice(*node, &format!("is stopping; it leaves the mesh unless it returns within {span}"))
             }
             Report::Disturbance(_) | Report::Progress(..) | Report::Flushes(_) | Report::Deliveries(_) => Vec::new(),
+            Report::ReplicaPort(..) | Report::Closing(..) => Vec::new(),
         })
     }
 }

@@ -199,6 +199,7 @@ impl Election {
             }
             Report::Flushes(report) => self.node.mut_store().history_mut().track_flushes(term, report, &dictionary),
             Report::Progress(..) | Report::Shutdown(_) | Report::Stop(..) | Report::Deliveries(_) => {}
+            Report::ReplicaPort(..) | Report::Closing(..) => {}
         }
     }
 

@@ -1,21 +1,26 @@
-//! The role that each node has for cluster clients.
+//! The role that each endpoint has for cluster clients.
 //!
-//! Cluster clients give a node one role, and remember only the nodes that head slots and their
-//! replicas. So:
+//! A drone heads some ranges and follows in others, but cluster clients give an endpoint one role,
+//! and remember it. So the roles are independent of placement:
 //!
-//! - While several nodes head slots, every node is a primary, because a drone heads some ranges and
-//!   follows in others. A client that loses one of them asks another. Only `CLUSTER SLOTS` lists
-//!   a drone that heads no slot yet as a replica of every primary: phpredis fails if a primary
-//!   without replicas redirects it to a node that it has not heard of.
-//! - While one node heads all slots, as in a packed mesh, every other node is its replica. That
-//!   includes a drone without a copy, because the head may move there. A replica forwards what it
-//!   cannot answer itself, so it is never behind.
+//! - Every cluster port is a primary, with or without slots.
+//! - Every drone's *replica port* is a replica. It forwards what it cannot answer itself, so it is
+//!   never behind, and a client with an old slot map can read any key there.
+//! - The steady drones form a ring, in which each one's replica port follows the drone before it.
+//!   A client that loses a primary thus knows an endpoint on another node.
+//! - The replica port of a drone that has failed or is leaving follows that drone itself, so that
+//!   no other primary loses its replica.
+//!
+//! A mesh with `compatibility` 0.6 or lower has no replica ports. While one node heads all its
+//! slots, the cluster ports of the other drones are that node's replicas, and otherwise every node
+//! is a primary.
 
 use keyval_control::availability::Availability;
+use keyval_control::compatibility::Compatibility;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Member, Role};
+use keyval_messages::ownership::{Chain, Member, Role};
 use keyval_types::{NodeId, RangeId};
 
 use super::host_and_port;
@@ -23,7 +28,7 @@ use crate::view::{PortKind, View};
 
 /// The replication offset of a primary and of all its replicas. Clients take a replica at offset 0
 /// for one that is still loading.
-pub(crate) const OFFSET: i64 = 1;
+const OFFSET: i64 = 1;
 
 /// Whether all slots have the same head, or none has one.
 pub fn has_single_head(dictionary: &Dictionary) -> bool {
@@ -37,6 +42,33 @@ pub fn heads_a_slot(dictionary: &Dictionary, node: NodeId) -> bool {
     dictionary.sharded().any(|(_, chain)| chain.head().is_some_and(|head| head.node == node))
 }
 
+/// Whether the drones have replica ports, and every cluster port is a primary.
+pub fn has_fixed_roles(dictionary: &Dictionary) -> bool {
+    Compatibility::of(dictionary) >= Compatibility::V0_7
+}
+
+/// The node whose cluster port the replica port of `node` follows. None if it has no replica port.
+pub fn followed_by(dictionary: &Dictionary, node: NodeId) -> Option<NodeId> {
+    let replicas = replica_ports(dictionary);
+    replicas.iter().find(|replica| replica.member.node.id == node).map(|replica| replica.primary.node.id)
+}
+
+/// The address of a drone's replica port.
+pub(super) fn replica_address(dictionary: &Dictionary, node: NodeId) -> Option<&str> {
+    let address = dictionary.operations().replica_port(node)?;
+    (has_fixed_roles(dictionary) && host_and_port(address).is_some()).then_some(address)
+}
+
+fn is_leaving(dictionary: &Dictionary, member: &Member) -> bool {
+    member.drains || dictionary.is_closing(member.node.id)
+}
+
+/// Whether clients should connect to a node's ports. One that leaves closes them soon after its last slot has moved.
+pub(super) fn is_offered(dictionary: &Dictionary, member: &Member) -> bool {
+    let has_left = has_fixed_roles(dictionary) && is_leaving(dictionary, member);
+    member.serves() && (!has_left || heads_a_slot(dictionary, member.node.id))
+}
+
 /// The drones that are up and head no slot, but may soon.
 pub(super) fn future_primaries(dictionary: &Dictionary) -> Vec<&Member> {
     let is_available = |member: &&Member| member.node.role == Role::Drone && member.serves() && !member.drains;
@@ -44,30 +76,73 @@ pub(super) fn future_primaries(dictionary: &Dictionary) -> Vec<&Member> {
     drones.filter(|member| !heads_a_slot(dictionary, member.node.id)).collect()
 }
 
-/// The node that heads all slots, and its replicas.
+/// An endpoint that is shown as a replica.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replica<'a> {
+    /// The node that listens on it.
+    pub member: &'a Member,
+    pub address: &'a str,
+    /// The node whose cluster port it follows.
+    pub primary: &'a Member,
+}
+
+fn has_cluster_port(member: &Member) -> bool {
+    host_and_port(&member.node.addresses.cluster).is_some()
+}
+
+fn replica_ports(dictionary: &Dictionary) -> Vec<Replica<'_>> {
+    let mut replicas = Vec::new();
+    for member in dictionary.roster.values().filter(|member| has_cluster_port(member)) {
+        if let Some(address) = replica_address(dictionary, member.node.id) {
+            replicas.push(Replica { member, address, primary: member });
+        }
+    }
+    replicas.sort_by_key(|replica| replica.member.index);
+    let is_steady = |member: &Member| member.serves() && !is_leaving(dictionary, member);
+    let mut previous = replicas.iter().map(|replica| replica.member).rfind(|member| is_steady(member));
+    for replica in replicas.iter_mut().filter(|replica| is_steady(replica.member)) {
+        replica.primary = previous.replace(replica.member).expect("this drone is steady");
+    }
+    replicas
+}
+
+/// The node whose replicas the other cluster ports are, in a mesh without fixed roles.
+fn only_primary(dictionary: &Dictionary) -> Option<&Member> {
+    if has_fixed_roles(dictionary) || !has_single_head(dictionary) {
+        return None;
+    }
+    dictionary.member(dictionary.chain(RangeId(0)).head()?.node).filter(|head| has_cluster_port(head))
+}
+
+/// The roles of all endpoints, as the asked one reports them.
 pub(crate) struct Roles<'a> {
     published: &'a Published,
     me: NodeId,
-    pub primary: &'a Member,
-    /// The other drones that have an address, whether or not they are up.
-    pub replicas: Vec<&'a Member>,
+    /// See [`only_primary`].
+    only_primary: Option<&'a Member>,
+    /// Whether or not their nodes are up.
+    pub replicas: Vec<Replica<'a>>,
+    /// Whether the client is connected to this node's replica port.
+    pub is_on_replica_port: bool,
 }
 
 impl<'a> Roles<'a> {
-    /// None if every node is a primary.
+    /// None while the node knows no mesh.
     pub fn of(view: &'a View) -> Option<Self> {
         let published = view.published.as_deref()?;
-        let dictionary = &published.dictionary;
-        if !has_single_head(dictionary) {
-            return None;
-        }
-        let has_address = |member: &&Member| host_and_port(&member.node.addresses.cluster).is_some();
-        let head = dictionary.chain(RangeId(0)).head()?;
-        let primary = dictionary.member(head.node).filter(has_address)?;
-        let is_replica = |member: &&Member| member.node.role == Role::Drone && member.node.id != primary.node.id;
-        let replicas = dictionary.roster.values().filter(is_replica).filter(has_address).collect();
-        let roles = Self { published, me: view.me.node, primary, replicas };
-        (roles.is_replica() || !roles.replicas.is_empty()).then_some(roles)
+        let dictionary = &*published.dictionary;
+        let only_primary = only_primary(dictionary);
+        let replicas = match only_primary {
+            Some(primary) => {
+                let others = dictionary.roster.values().filter(|member| member.node.id != primary.node.id);
+                let drones = others.filter(|member| member.node.role == Role::Drone && has_cluster_port(member));
+                drones.map(|member| Replica { member, address: &member.node.addresses.cluster, primary }).collect()
+            }
+            None => replica_ports(dictionary),
+        };
+        // A view for the replica port has that port's address in place of the cluster port's.
+        let is_on_replica_port = replica_address(dictionary, view.me.node) == Some(&view.me.addresses.cluster);
+        Some(Self { published, me: view.me.node, only_primary, replicas, is_on_replica_port })
     }
 
     /// The roles for `ROLE`, `INFO` and `HELLO`. On the client port every node is a primary.
@@ -75,25 +150,42 @@ impl<'a> Roles<'a> {
         if view.door == PortKind::Cluster { Self::of(view) } else { None }
     }
 
-    /// Whether the asked node is a replica.
-    pub fn is_replica(&self) -> bool {
-        self.primary.node.id != self.me
+    /// The primary of a node's cluster port, if that port is shown as a replica.
+    pub fn primary_of_cluster_port(&self, node: NodeId) -> Option<&'a Member> {
+        self.only_primary.filter(|primary| primary.node.id != node)
     }
 
-    /// The replicas to which a client may connect.
-    pub fn available_replicas(&self) -> impl Iterator<Item = &'a Member> {
-        self.replicas.iter().copied().filter(|replica| replica.serves())
+    /// The primary of the asked endpoint, if that is a replica.
+    pub fn own_primary(&self) -> Option<&'a Member> {
+        if self.is_on_replica_port {
+            return self.replicas.iter().find(|it| it.member.node.id == self.me).map(|replica| replica.primary);
+        }
+        self.primary_of_cluster_port(self.me)
     }
 
-    /// The replicas that have a copy. Clients expect `WAIT` to count as many as the primary
-    /// reports.
-    pub fn connected_replicas(&self) -> Vec<&'a Member> {
+    /// The replicas of a node's cluster port.
+    pub fn replicas_of(&self, primary: NodeId) -> impl Iterator<Item = Replica<'a>> {
+        self.replicas.iter().copied().filter(move |replica| replica.primary.node.id == primary)
+    }
+
+    /// The replication offset of every endpoint.
+    pub fn offset(&self) -> i64 {
+        if self.replicas.is_empty() && self.own_primary().is_none() { 0 } else { OFFSET }
+    }
+
+    /// The replicas that the asked primary reports as connected. Clients expect `WAIT` to count as
+    /// many, so each must stand for a copy.
+    pub fn connected_replicas(&self) -> Vec<Replica<'a>> {
         let availability = Availability::new(self.published, false);
-        let chain = self.published.dictionary.chain(RangeId(0));
-        let has_copy = |member: &&Member| {
-            chain.serving().any(|holder| holder.node == member.node.id && availability.is_reachable(holder))
-        };
-        self.replicas.iter().copied().filter(has_copy).collect()
+        let dictionary = &self.published.dictionary;
+        let copies = |chain: &'a Chain| chain.serving().filter(|holder| availability.is_reachable(holder));
+        let replicas = self.replicas_of(self.me);
+        if self.only_primary.is_some() {
+            let chain = dictionary.chain(RangeId(0));
+            return replicas.filter(|it| copies(chain).any(|holder| holder.node == it.member.node.id)).collect();
+        }
+        let is_replicated = dictionary.chains.iter().all(|chain| copies(chain).count() > 1);
+        replicas.filter(|_| is_replicated).collect()
     }
 }
 
@@ -107,14 +199,14 @@ pub(crate) fn role(view: &View) -> Reply {
     let Some(roles) = Roles::of_port(view) else {
         return Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]);
     };
-    let offset = Reply::Integer(OFFSET);
-    if roles.is_replica() {
-        let (host, port) = endpoint(roles.primary);
-        let link = Reply::text(if roles.primary.serves() { "connected" } else { "connect" });
+    let offset = Reply::Integer(roles.offset());
+    if let Some(primary) = roles.own_primary() {
+        let (host, port) = endpoint(primary);
+        let link = Reply::text(if primary.serves() { "connected" } else { "connect" });
         return Reply::Array(vec![Reply::text("slave"), Reply::text(host), Reply::Integer(port.into()), link, offset]);
     }
-    let describe = |replica: &Member| {
-        let (host, port) = endpoint(replica);
+    let describe = |replica: Replica<'_>| {
+        let (host, port) = host_and_port(replica.address).unwrap_or_default();
         Reply::Array(vec![Reply::text(host), Reply::text(port.to_string()), Reply::text(OFFSET.to_string())])
     };
     let replicas = roles.connected_replicas().into_iter().map(describe).collect();

@@ -54,6 +54,12 @@ pub fn reads_search_arrays(state: &ConnectionState) -> bool {
     is_glide(state)
 }
 
+/// Whether the client takes its primaries from `CLUSTER SLOTS`, and so knows none without slots.
+pub fn knows_only_primaries_with_slots(state: &ConnectionState) -> bool {
+    let libraries = ["redis-py", "valkey-py", "ioredis", "iovalkey", "node-redis", "go-redis", "redis-rs"];
+    libraries.contains(&library(state)) || is_glide(state)
+}
+
 fn is_glide(state: &ConnectionState) -> bool {
     state.library.starts_with("Glide")
 }
@@ -124,9 +130,6 @@ impl Handshake {
             Reply::Verbatim(text) if spec.name == "info" => {
                 Reply::Verbatim(text.replace("_mode:standalone\r\n", "_mode:sentinel\r\n"))
             }
-            // The client reads each node's role from `INFO`, so it would take the replicas for further primaries. It would then write
-            // to any of them, and ignore a `+switch-master` that names one.
-            Reply::Array(_) if super::lists_replicas(spec) => Reply::Array(Vec::new()),
             reply => reply,
         }
     }

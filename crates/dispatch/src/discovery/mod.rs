@@ -20,13 +20,14 @@ use keyval_types::{MeshId, NodeId};
 
 pub(crate) use handshake::library;
 pub use handshake::{
-    Handshake, counts_as_use, is_go_redis_probe, is_probe, reads_search_arrays, standalone_refusal,
+    Handshake, counts_as_use, is_go_redis_probe, is_probe, knows_only_primaries_with_slots, reads_search_arrays, standalone_refusal,
     subscribes_on_one_node,
 };
 pub use roles::{Roles, basis, first_use, pending_record, primary_in_use, record_of};
 pub(super) use table::COMMANDS;
 pub use table::{is_discovery, lists_replicas};
 
+use super::action::{CommandOutcome, ServerAction};
 use super::cluster::{host_and_port, node_hex};
 use super::view::View;
 
@@ -197,6 +198,15 @@ fn primaries(view: &View) -> Reply {
 
 fn list(view: &View, entries: impl FnOnce(&Report<'_>) -> Vec<Reply>) -> Reply {
     Reply::Array(Report::of(view).map(|report| entries(&report)).unwrap_or_default())
+}
+
+/// `SENTINEL FAILOVER`. The old primary goes on serving, so the clients that stay with it notice nothing.
+fn fail_over(view: &View) -> CommandOutcome {
+    let changes = Report::of(view).and_then(|report| roles::failover(report.published, &report.roles));
+    match changes {
+        Some(changes) => ServerAction::Configure(changes).then(Reply::ok()),
+        None => Reply::error("NOGOODSLAVE No suitable replica to promote").into(),
+    }
 }
 
 fn check_quorum(view: &View) -> Reply {

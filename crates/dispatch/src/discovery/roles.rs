@@ -1,9 +1,10 @@
 //! Chooses the node that Sentinel clients are given as their primary.
 //!
 //! Clients drop their connections when the answer changes. So the choice is recorded in the dictionary, and holds on every node for as
-//! long as the chosen drone is healthy. Until the next one is recorded, all nodes name the healthy drone with the lowest index. The
+//! long as the chosen drone is healthy and is not stopping. Until the next one is recorded, all nodes name the healthy drone with the lowest index. The
 //! commander also records another drone if that has headed most of the traffic for long (`keyval_control::following`).
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use keyval_control::election::Published;
@@ -36,6 +37,11 @@ impl<'a> Roles<'a> {
             return None;
         }
         let mut healthy: Vec<&Member> = dictionary.roster.values().filter(|member| is_healthy(member)).collect();
+        // While all of them stop, clients may as well use them to the end.
+        let stays = |member: &&Member| !dictionary.is_closing(member.node.id);
+        if healthy.iter().any(stays) {
+            healthy.retain(stays);
+        }
         healthy.sort_by_key(|member| (Some(&member.node.name) != recorded(published), member.index));
         let (primary, replicas) = healthy.split_first()?;
         Some(Self { primary, replicas: replicas.to_vec() })
@@ -62,6 +68,13 @@ pub fn pending_record(published: &Published, primary: &Member, was_asked: bool) 
 /// The change that makes the node with this name the primary.
 pub fn record_of(name: &str) -> ConfigChange {
     remember(RECORD, name)
+}
+
+/// The changes for `SENTINEL FAILOVER`, which prefers the drone with the most replicas. None if no other drone is healthy.
+pub(super) fn failover(published: &Published, roles: &Roles<'_>) -> Option<Vec<ConfigChange>> {
+    let held = |member: &Member| published.dictionary.replica_counts(member.node.id).held;
+    let next = roles.replicas.iter().min_by_key(|member| (Reverse(held(member)), member.index))?;
+    Some(first_use(published).into_iter().chain([record_of(&next.node.name)]).collect())
 }
 
 /// The primary as node `me` reports it. None unless the mesh has Sentinel clients.

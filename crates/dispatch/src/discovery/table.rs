@@ -2,7 +2,7 @@
 
 use keyval_messages::client::Reply;
 
-use super::{check_quorum, list, own_id, primaries, primary, primary_address};
+use super::{check_quorum, fail_over, list, own_id, primaries, primary, primary_address};
 use crate::help::help;
 use crate::spec::{DEFAULTS, Flags, Spec, Work};
 
@@ -105,7 +105,13 @@ const SUBCOMMANDS: &[Spec] = &[
     },
     unsupported("sentinel|config"),
     unsupported("sentinel|debug"),
-    unsupported("sentinel|failover"),
+    Spec {
+        summary: "Makes another healthy drone the primary of Sentinel clients.",
+        arity: -3,
+        complexity: DISCOVERY.complexity,
+        work: Work::Connection(|_, view, _| fail_over(view)),
+        ..unsupported("sentinel|failover")
+    },
     unsupported("sentinel|flushconfig"),
     unsupported("sentinel|info-cache"),
     unsupported("sentinel|is-master-down-by-addr"),

@@ -97,3 +97,10 @@ fn is_flush_mode(arguments: &[Bytes]) -> bool {
         _ => false,
     }
 }
+
+/// Whether a script, or an `EXEC` with one, is expected to stay within its slot on the cluster
+/// port. One without keys usually works on all keys of its node, so later commands wait for it.
+#[doc(hidden)]
+pub fn is_confined_on_cluster_port(script: keyval_engine::commands::Args<'_>) -> bool {
+    keyval_engine::commands::Call::new(script).is_none_or(|call| call.first_key().is_some())
+}

@@ -46,6 +46,8 @@ pub struct ChangeLog {
     clones: Vec<Cloned>,
     /// How many expired keys the transaction found and deleted.
     pub(super) expired: u64,
+    /// The same for the fields of hashes.
+    pub(super) expired_fields: u64,
     /// Whether the transaction only moves keys to other ranges, unchanged.
     pub(super) moves_keys: bool,
     /// The buffer in which a packed collection is edited.
@@ -62,6 +64,7 @@ pub struct Savepoint {
     changes: usize,
     bytes: usize,
     expired: u64,
+    expired_fields: u64,
     outbox: Mark,
 }
 
@@ -114,6 +117,7 @@ impl Default for ChangeLog {
             replayable: Vec::new(),
             clones: Vec::new(),
             expired: 0,
+            expired_fields: 0,
             moves_keys: false,
             scratch: Vec::new(),
             outbox: Outbox::default(),
@@ -160,6 +164,11 @@ impl ChangeLog {
     /// How many expired keys the transaction found and deleted.
     pub fn expired(&self) -> u64 {
         self.expired
+    }
+
+    /// How many expired fields of hashes the transaction found and deleted.
+    pub fn expired_fields(&self) -> u64 {
+        self.expired_fields
     }
 
     /// Whether the transaction only moves keys to other ranges, unchanged.
@@ -216,6 +225,7 @@ impl ChangeLog {
             changes: self.staged.len(),
             bytes: self.bytes.len(),
             expired: self.expired,
+            expired_fields: self.expired_fields,
             outbox: self.outbox.mark(),
         }
     }
@@ -271,6 +281,7 @@ impl ChangeLog {
             self.bytes.shrink_to(MAX_REUSED_BYTES);
         }
         self.expired = savepoint.expired;
+        self.expired_fields = savepoint.expired_fields;
         self.outbox.roll_back_to(savepoint.outbox);
     }
 
@@ -305,6 +316,7 @@ impl ChangeLog {
         self.bytes.clear();
         self.outbox.clear();
         self.expired = 0;
+        self.expired_fields = 0;
         self.moves_keys = false;
     }
 

@@ -5,6 +5,10 @@ use super::scan::{DEFAULT_COUNT, MAX_COUNT, MAX_MATCH_STEPS, matches, parse_curs
 use super::{Args, CommandError, ReplyWriter, Txn, glob};
 use crate::keyspace::{Collection, Element, Kind};
 
+/// Redis returns a collection within these limits whole, and programs have come to rely on that.
+const MAX_WHOLE_ELEMENTS: usize = 512;
+const MAX_WHOLE_ELEMENT_BYTES: usize = 64;
+
 /// The result of one call of `HSCAN`, `SSCAN` or `ZSCAN`.
 #[derive(Debug, Default)]
 pub(super) struct ElementScan<'a> {
@@ -22,7 +26,10 @@ impl<'a> ElementScan<'a> {
     pub(super) fn run(txn: &'a mut Txn<'_>, args: Args<'_>, kind: Kind) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[2])?;
         let Some(collection) = txn.read(args[1], kind)? else { return Ok(Self::default()) };
-        let options = Options::parse(&args[3..], kind)?;
+        let mut options = Options::parse(&args[3..], kind)?;
+        if cursor == 0 && options.count < collection.len() && is_small(collection) {
+            options.count = MAX_WHOLE_ELEMENTS + 1;
+        }
         let (next_cursor, elements) = match options.pattern {
             Some(pattern) => scan_matching(collection, cursor, options.count, pattern)?,
             None => collection.scan(cursor, options.count),
@@ -42,6 +49,12 @@ impl<'a> ElementScan<'a> {
             }
         }
     }
+}
+
+fn is_small(collection: Collection<'_>) -> bool {
+    let is_short =
+        |element: Element<'_>| element.subkey.len().max(element.value.slice().len()) <= MAX_WHOLE_ELEMENT_BYTES;
+    collection.len() <= MAX_WHOLE_ELEMENTS && collection.iter().all(is_short)
 }
 
 struct Options<'a> {

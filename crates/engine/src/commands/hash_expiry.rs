@@ -24,6 +24,14 @@ fn find_fields(args: Args<'_>, start: usize) -> Result<usize, CommandError> {
     (start..args.len() - 1).find(|&index| args.is(index, "FIELDS")).ok_or_else(bad_field_count)
 }
 
+/// For a command without options. Valkey takes any word for `FIELDS` there.
+fn require_fields_keyword(txn: &Txn<'_>, args: Args<'_>) -> Result<(), CommandError> {
+    if txn.follows_redis_8() && !args.is(2, "FIELDS") {
+        return Err(CommandError::other("ERR Mandatory argument FIELDS is missing or not at the right position"));
+    }
+    Ok(())
+}
+
 /// The arguments after `FIELDS numfields` at index `at`. Each field takes `width` of them.
 fn field_list<'a>(args: Args<'a>, at: usize, width: usize) -> Result<&'a [&'a [u8]], CommandError> {
     let (count, list) = (args.integer(at + 1)?, &args.0[at + 2..]);
@@ -122,6 +130,7 @@ fn hexpire(
 
 /// HPERSIST key FIELDS numfields field [field ...]
 fn hpersist(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    require_fields_keyword(txn, args)?;
     let fields = field_list(args, 2, 1)?;
     let (mut hash, mut is_changed) = (txn.edit(args[1], Kind::Hash)?, false);
     reply.array(fields.len());
@@ -143,6 +152,7 @@ fn hpersist(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
 
 /// HTTL key FIELDS numfields field [field ...], and its forms with other units
 fn httl(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, unit: Unit) -> Result<(), CommandError> {
+    require_fields_keyword(txn, args)?;
     let (fields, wall_ms) = (&args[4..], txn.wall_ms());
     if args.integer(3)? != fields.len() as i64 {
         return Err(CommandError::Syntax);
@@ -163,6 +173,7 @@ fn httl(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, unit: Un
 
 /// HGETDEL key FIELDS numfields field [field ...]
 fn hgetdel(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    require_fields_keyword(txn, args)?;
     let fields = field_list(args, 2, 1)?;
     let (mut hash, mut is_changed) = (txn.edit(args[1], Kind::Hash)?, false);
     reply.array(fields.len());

@@ -194,10 +194,11 @@ impl<'a> Sort<'a> {
 
     /// The selected elements of a key, in order.
     fn select(&mut self, txn: &mut Txn<'_>, key: &[u8], lookups: &mut Lookups) -> Result<Vec<Bytes>, CommandError> {
+        let is_scripted = txn.rules().is_scripted;
         let Some(collection) = txn.read_all(&[key], &SORTED_KINDS)?[0] else {
             return Ok(Vec::new());
         };
-        self.adapt_to(collection.kind());
+        self.adapt_to(collection.kind(), is_scripted);
         if self.keeps_order {
             return Ok(self.select_unsorted(collection));
         }
@@ -232,8 +233,8 @@ impl<'a> Sort<'a> {
     }
 
     /// Sorts a set that is to be stored unsorted, since a set has no order of its own.
-    pub fn adapt_to(&mut self, kind: Kind) {
-        if self.keeps_order && kind == Kind::Set && self.destination.is_some() {
+    pub fn adapt_to(&mut self, kind: Kind, is_scripted: bool) {
+        if self.keeps_order && kind == Kind::Set && (self.destination.is_some() || is_scripted) {
             (self.keeps_order, self.by, self.is_alphabetic) = (false, None, true);
         }
     }

@@ -149,6 +149,19 @@ impl Keyspace {
         changes
     }
 
+    /// How many fields the changes of [`Keyspace::expire_fields`] delete. They must not be applied yet.
+    #[doc(hidden)]
+    pub fn count_expired_fields(&self, changes: &[Change], wall_ms: u64) -> usize {
+        let of_hash = |changes: &[Change]| match changes {
+            [whole] => {
+                let stored = ChangeRef::from(whole).key().and_then(|key| self.peek(key)?.stored());
+                stored.map_or(0, |stored| self.view(stored).expired_len(wall_ms))
+            }
+            _ => changes.len() - 1,
+        };
+        changes.split_inclusive(|change| !ChangeRef::from(change).is_element()).map(of_hash).sum()
+    }
+
     fn expire_large_fields(&self, wall_ms: u64, limit: usize) -> Vec<Change> {
         let mut changes = Vec::new();
         for (key, id, hash) in self.large.with_expired_fields(wall_ms) {

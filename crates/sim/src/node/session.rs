@@ -54,7 +54,10 @@ impl Dispatch {
 
     /// Whether a script is expected to stay within its range.
     fn is_confined(&self, script: Args<'_>, locator: Locator<'_>) -> bool {
-        self.view.door == PortKind::Cluster || locator.is_packed() || self.confinement.is_confined(script, locator)
+        if self.view.door == PortKind::Cluster {
+            return keyval_dispatch::scripting::is_confined_on_cluster_port(script);
+        }
+        locator.is_packed() || self.confinement.is_confined(script, locator)
     }
 }
 

@@ -139,7 +139,7 @@ struct Counters {
 
 impl Counters {
     fn read(client: &mut Client) -> Option<Self> {
-        let info = client.text(&["INFO", "server", "memory", "stats", "commandstats"]).ok()?;
+        let info = client.text(&["INFO", "server", "memory", "stats", "commandstats", "node"]).ok()?;
         let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         Some(Self {
             run_id: field("run_id")?.to_owned(),

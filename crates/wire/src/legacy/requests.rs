@@ -143,6 +143,7 @@ pub fn decode_request(Request { range, words, write, session }: Request) -> Rang
         to: Address::from_released(range),
         following: 0,
         run_digest: 0,
+        visible_ranges: None,
         words,
         write,
         session,

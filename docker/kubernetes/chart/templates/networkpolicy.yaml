@@ -12,7 +12,7 @@ spec:
       {{- include "keyval.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 6234}, {port: 7234}, {port: 8234}, {port: 16234}]
+    - ports: [{port: 6234}, {port: 7234}, {port: 8234}, {port: 9234}, {port: 16234}]
       from:
         - podSelector:
             matchLabels:
@@ -25,7 +25,7 @@ spec:
     {{- end }}
     {{- /* A rule with an empty `from` would admit everyone. */}}
     {{- with .Values.networkPolicy.clients }}
-    - ports: [{port: 6234}, {port: 7234}]
+    - ports: [{port: 6234}, {port: 7234}, {port: 9234}]
       from:
         {{- toYaml . | nindent 8 }}
     {{- end }}

@@ -15,6 +15,7 @@ spec:
   ports:
     - {name: plain, port: 6234}
     - {name: cluster, port: 7234}
+    - {name: replica, port: 9234}
     - {name: console, port: 8234}
     - {name: peer, port: 16234}
 ---

@@ -132,6 +132,7 @@ spec:
           ports:
             - {name: plain, containerPort: 6234}
             - {name: cluster, containerPort: 7234}
+            - {name: replica, containerPort: 9234}
             - {name: console, containerPort: 8234}
             - {name: peer, containerPort: 16234}
           # Holds back a rolling update until every range has its replicas again. A restart would not help, so it does not time out.

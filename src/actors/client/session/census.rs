@@ -1,4 +1,4 @@
-//! Asks the heads for their key counts before an `INFO` that reports them (`commands::keyspace_census`).
+//! Asks the other nodes for what an `INFO` reports of them: the heads for their key counts (`keyspace_census`), and all for their figures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +6,15 @@ use std::time::Duration;
 use actix::Addr;
 use actix_rt::time::timeout;
 use bytes::Bytes;
+use futures_util::future::{OptionFuture, join};
 use keyval_control::availability::commander_lease_expired;
 use keyval_control::dictionary::Dictionary;
 use keyval_dispatch::keyspace_census::{self, reports_keyspace};
 use keyval_dispatch::{Runs, Spec};
 use keyval_messages::client::CommandArgsVec;
+use keyval_messages::node::figures::GetFigures;
 use keyval_messages::request::RangeRequest;
+use keyval_types::NodeId;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::Core;
@@ -20,38 +23,68 @@ use super::scripting::{Resume, Suspension};
 use crate::actors::client::router::{Query, Router};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::mesh_figures;
 use crate::actors::state::node::Node;
-use crate::actors::state::view::counted_head;
 use keyval_dispatch::transaction::Transaction;
 
 /// How long `INFO` waits for a head that is believed to be up.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether key counts must be fetched from the heads first: the command is an `INFO` that reports them, or an `EXEC` with such an
-/// `INFO` queued, and has not waited for them yet.
-pub(super) fn is_needed(core: &Core, transaction: &Transaction, spec: &Spec, arguments: &[Bytes]) -> bool {
-    let reports = match spec.name {
-        "exec" => transaction.commands().any(|(spec, arguments)| reports_keyspace(spec, arguments)),
-        _ => reports_keyspace(spec, arguments) && !transaction.is_open(),
-    };
-    reports && !core.has_caught_up && core.connection.published.is_some()
+/// What the `INFO` commands of a command or transaction need from other nodes.
+#[derive(Default)]
+pub(super) struct Needs {
+    /// Present for key counts: the node whose ranges are counted, or None for the whole mesh.
+    key_counts: Option<Option<NodeId>>,
+    figures: Option<GetFigures>,
 }
 
-/// Fetches the key counts from the heads once the earlier commands are answered, and then dispatches the command again.
-pub(super) fn take(core: &mut Core, arguments: CommandArgsVec, context: &mut Context) {
+impl Needs {
+    /// None unless the command is an `INFO`, or an `EXEC` with one queued, that has yet to wait for other nodes.
+    pub fn of(core: &Core, transaction: &Transaction, spec: &Spec, arguments: &[Bytes]) -> Option<Self> {
+        if !matches!(spec.name, "info" | "exec") || core.has_caught_up {
+            return None;
+        }
+        let mut needs = Self::default();
+        if spec.name == "exec" {
+            transaction.commands().for_each(|(spec, arguments)| needs.add(core, spec, arguments));
+        } else if !transaction.is_open() {
+            needs.add(core, spec, arguments);
+        }
+        (needs.key_counts.is_some() || needs.figures.is_some()).then_some(needs)
+    }
+
+    fn add(&mut self, Core { node, connection, .. }: &Core, spec: &Spec, arguments: &[Bytes]) {
+        let Some(published) = connection.published.as_ref().filter(|_| spec.name == "info") else { return };
+        if reports_keyspace(spec, arguments) {
+            let head = node.head_in_info(&published.dictionary, connection.endpoint, &connection.state, arguments);
+            self.key_counts = Some(head.filter(|_| self.key_counts.is_none_or(|earlier| earlier == head)));
+        }
+        let request = node.info_request(connection.endpoint, &connection.state, arguments);
+        if request.needs_peers && !mesh_figures::is_fresh(node, request.needs_commands) {
+            self.figures.get_or_insert_default().with_commands |= request.needs_commands;
+        }
+    }
+}
+
+/// Fetches what is needed once the earlier commands are answered, and then dispatches the command again.
+pub(super) fn take(core: &mut Core, needs: Needs, arguments: CommandArgsVec, context: &mut Context) {
     let Some(published) = core.connection.published.as_ref().filter(|_| core.pipeline.batch.is_done()) else {
         core.suspension = Suspension::AfterBatch(Box::new(arguments));
         return;
     };
-    let is_lease_expired = commander_lease_expired(&core.node.health.leases.get(), core.node.now().instant);
-    let head = counted_head(&core.node, core.connection.port, published);
-    let requests = keyspace_census::requests(published, head, is_lease_expired, Runs::of(Some(&published.dictionary)));
-    let census = census(core.node.clone(), core.router.clone(), core.client.id, published.dictionary.clone(), requests);
-    let counted = async {
-        let _ = timeout(CENSUS_TIMEOUT, census).await;
+    let node = core.node.clone();
+    let census = needs.key_counts.map(|head| {
+        let is_lease_expired = commander_lease_expired(&node.health.leases.get(), node.now().instant);
+        let requests =
+            keyspace_census::requests(published, head, is_lease_expired, Runs::of(Some(&published.dictionary)));
+        census(node.clone(), core.router.clone(), core.client.id, published.dictionary.clone(), requests)
+    });
+    let gathered = async move {
+        let survey = needs.figures.map(|request| mesh_figures::survey(&node, request));
+        let _ = timeout(CENSUS_TIMEOUT, join(OptionFuture::from(census), OptionFuture::from(survey))).await;
         Resume::CaughtUp(arguments)
     };
-    core.suspend(counted, context);
+    core.suspend(gathered, context);
 }
 
 async fn census(
@@ -61,6 +94,9 @@ async fn census(
     dictionary: Arc<Dictionary>,
     requests: Vec<RangeRequest>,
 ) {
+    if requests.is_empty() {
+        return;
+    }
     let number = lock(&node.activity.key_counts).begin();
     let runs: Vec<_> = requests.iter().map(|request| (request.range(), request.following)).collect();
     let (reply_to, mut replies) = unbounded_channel();

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
-use keyval_dispatch::cluster::{has_single_head, heads_a_slot};
-use keyval_dispatch::view::{ConnectionState, PortKind, View, headed_ranges};
+use keyval_dispatch::view::{ConnectionState, PortKind, View};
 use keyval_dispatch::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
@@ -13,29 +13,18 @@ use keyval_engine::commands::{Args, Call};
 use keyval_pipeline::{Ordering, Shards, planning_dictionary};
 use keyval_resp::{Limits, Protocol};
 use keyval_store::direct::ClientOptions;
-use keyval_types::{Database, NodeId, RangeId, Version};
+use keyval_types::{Database, NodeId, RangeId};
 
-use crate::actors::state::clients::Client;
+use super::coverage::Coverage;
+use crate::actors::state::clients::{Client, Endpoint};
 use crate::actors::state::node::Node;
 use crate::actors::state::view::view_for;
-
-/// Who heads the slots in one version of the dictionary.
-#[derive(Clone, Default)]
-struct Heads {
-    version: Version,
-    /// The ranges that this node heads.
-    own: Vec<RangeId>,
-    /// Whether all slots have the same head.
-    is_single: bool,
-    /// Whether this node passes reads after `READONLY` on, because clients take it for a replica.
-    passes_reads_on: bool,
-}
 
 /// The state of a connection that commands depend on.
 #[derive(Clone)]
 pub struct Connection {
     pub(super) state: ConnectionState,
-    pub(super) port: PortKind,
+    pub(super) endpoint: Endpoint,
     pub(super) handshake: sentinel::Handshake,
     /// Whether the client's first command was `hello`, spelled so.
     pub(super) opens_in_lower_case: bool,
@@ -43,10 +32,12 @@ pub struct Connection {
     pub(super) published: Option<Arc<Published>>,
     /// A dictionary with the key groups that route the commands of this batch.
     planned_by: Option<Arc<Dictionary>>,
-    /// Kept only on the cluster port.
-    heads: Heads,
-    /// Whether a command of this batch covers the whole mesh, although it came to the cluster port.
-    pub(super) covers_mesh: bool,
+    /// Not kept on the client port.
+    coverage: Coverage,
+    /// Whether a command of this batch covers the keys of other nodes, although it came to the cluster port.
+    pub(super) covers_others: bool,
+    /// Whether the last command on all keys covers the whole mesh. It still does if it is planned again.
+    reaches_mesh: bool,
     /// One more than the highest range id that this connection's commands have needed for a pinned database, that is, a database that
     /// lives in one range. It lets `FLUSHALL` cover ranges that are still being created, and so are not in the dictionary yet.
     ranges_in_use: u16,
@@ -60,13 +51,14 @@ impl Connection {
         let state = ConnectionState::new(client.id, true);
         Self {
             state,
-            port: client.port,
+            endpoint: client.endpoint,
             handshake: sentinel::Handshake::default(),
             opens_in_lower_case: false,
             published: None,
             planned_by: None,
-            heads: Heads::default(),
-            covers_mesh: false,
+            coverage: Coverage::default(),
+            covers_others: false,
+            reaches_mesh: false,
             ranges_in_use: 0,
             command: "",
         }
@@ -120,16 +112,20 @@ impl Connection {
         self.state.authenticated
     }
 
-    /// Whether commands for other nodes are forwarded, rather than answered with `MOVED`.
-    pub fn forwards(&self) -> bool {
-        self.port == PortKind::Plain
+    pub(super) fn port(&self) -> PortKind {
+        self.endpoint.kind()
     }
 
-    /// Whether commands for other nodes are passed on to them. On the cluster port, a node that is shown as a replica
+    /// Whether commands for other nodes are forwarded, rather than answered with `MOVED`.
+    pub fn forwards(&self) -> bool {
+        self.endpoint == Endpoint::Client
+    }
+
+    /// Whether commands for other nodes are passed on to them. An endpoint that is shown as a replica
     /// answers for its primary, like a replica in Valkey: commands on all keys, and reads after
     /// `READONLY`.
     pub(super) fn passes_on(&mut self, node: &Node, writes: impl FnOnce() -> bool) -> bool {
-        if self.forwards() || self.covers_mesh {
+        if self.forwards() || self.covers_others {
             return true;
         }
         if !self.state.readonly || writes() {
@@ -137,7 +133,7 @@ impl Connection {
         }
         self.refresh(node);
         self.update_heads(node);
-        self.heads.passes_reads_on
+        self.coverage.passes_reads_on
     }
 
     /// Whether a replica other than the head may serve this client's reads. A cluster client must opt in with `READONLY`, because it
@@ -149,7 +145,7 @@ impl Connection {
     }
 
     pub(super) fn view(&self, node: &Node, spec: &Spec) -> View {
-        view_for(node, spec, self.state.id, self.port, self.published.as_ref())
+        view_for(node, spec, self.state.id, self.endpoint, self.published.as_ref())
     }
 
     /// This node's id on the cluster port, where commands for the keys of other nodes are
@@ -175,20 +171,24 @@ impl Connection {
 
     /// The ranges that a command may cover, as of the last [`Connection::update_heads`].
     pub(super) fn reach(&self) -> Reach<'_> {
-        if self.forwards() { Reach::Mesh } else { Reach::Node(&self.heads.own) }
+        if self.forwards() { Reach::Mesh } else { Reach::Node(&self.coverage.ranges) }
     }
 
-    /// Like [`Connection::reach`], for a command on all keys. A client that knows of one primary
-    /// sends it to no other node. So it covers the whole mesh even if the head has moved, or moves
-    /// while it runs.
+    /// Like [`Connection::reach`], for the last command on all keys.
     pub(super) fn reach_of_all_keys(&self) -> Reach<'_> {
-        if self.heads.is_single { Reach::Mesh } else { self.reach() }
+        if self.reaches_mesh { Reach::Mesh } else { self.reach() }
     }
 
     /// Prepares the cluster port for planning a command on all keys.
-    pub(super) fn prepare_for_all_keys(&mut self, node: &Node) {
+    pub(super) fn prepare_for_all_keys(&mut self, node: &Node, spec: &Spec, arguments: &[Bytes]) {
         self.update_heads(node);
-        self.covers_mesh |= self.heads.is_single;
+        self.reaches_mesh = self.coverage.includes_mesh(&self.state, spec, arguments);
+        self.covers_others |= self.reaches_mesh || self.endpoint == Endpoint::Replica;
+    }
+
+    /// The ranges whose keys a script sees in `SCAN` and its like. None for all.
+    pub(super) fn ranges_of_scripts(&self) -> Option<Arc<Vec<RangeId>>> {
+        (!self.forwards() && !self.coverage.has_all_slots_for(&self.state)).then(|| self.coverage.ranges.clone())
     }
 
     /// Records that this connection uses the ranges in `map`, so that its `FLUSHALL` covers them even while they are being created.
@@ -207,12 +207,8 @@ impl Connection {
     /// Updates who heads the slots, if the dictionary has changed.
     pub(super) fn update_heads(&mut self, node: &Node) {
         let Some(published) = &self.published else { return };
-        let version = published.dictionary.version;
-        if self.heads.version != version {
-            let own = headed_ranges(published, node.me.id);
-            let is_single = has_single_head(&published.dictionary);
-            let passes_reads_on = is_single || !heads_a_slot(&published.dictionary, node.me.id);
-            self.heads = Heads { version, own, is_single, passes_reads_on };
+        if self.coverage.version != published.dictionary.version {
+            self.coverage = Coverage::of(published, node.me.id, self.endpoint);
         }
     }
 
@@ -224,7 +220,10 @@ impl Connection {
 
     /// Whether a script is expected to use only the keys of its range, or of a packed mesh's shard.
     pub(super) fn is_confined(&self, node: &Node, script: Args<'_>, locator: Locator<'_>) -> bool {
-        !self.forwards() || locator.is_packed() || node.scripts.confinement.is_confined(script, locator)
+        if !self.forwards() {
+            return keyval_dispatch::scripting::is_confined_on_cluster_port(script);
+        }
+        locator.is_packed() || node.scripts.confinement.is_confined(script, locator)
     }
 
     /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.

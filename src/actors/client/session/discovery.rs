@@ -16,7 +16,7 @@ use crate::actors::state::sentinel::discovery_state;
 
 /// The cluster port answers every client alike.
 fn discovery(core: &Core) -> Discovery {
-    if core.connection.port == PortKind::Plain { core.node.settings.client_discovery } else { Discovery::All }
+    if core.connection.port() == PortKind::Plain { core.node.settings.client_discovery } else { Discovery::All }
 }
 
 /// A program that has found a cluster here may have named its keys for one, so older meshes go on answering go-redis.

@@ -49,8 +49,8 @@ impl Session {
         self.core.connection.follow_handshake(spec, &arguments[0]);
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
         let Some(arguments) = self.ask_for_other_clients(spec, arguments, context) else { return };
-        if census::is_needed(&self.core, &self.transaction, spec, &arguments) {
-            return census::take(&mut self.core, arguments, context);
+        if let Some(needs) = census::Needs::of(&self.core, &self.transaction, spec, &arguments) {
+            return census::take(&mut self.core, needs, arguments, context);
         }
         // Check that the mesh's feature level allows the command. The head checks this too, but one that runs an older release
         // would only report an unknown command.
@@ -183,7 +183,8 @@ impl Session {
             self.core.node.sentinel.record(arguments.get(2));
         }
         let view = self.core.connection.view(&self.core.node, spec);
-        let ran = self.core.node.run_command(&mut self.core.connection.state, &view, spec, arguments);
+        let asked = (&view, Some(self.core.connection.endpoint));
+        let ran = self.core.node.run_command(&mut self.core.connection.state, asked, spec, arguments);
         self.core.statistics.set_client(&self.core.connection.state.name, self.core.connection.database());
         self.core.closing |= ran.close;
         ran.action.into_iter().for_each(|action| control::perform(&self.core, action));
@@ -233,7 +234,7 @@ fn on_cached(
         return;
     }
     let Core { connection, node, .. } = core;
-    let key = (spec.name, connection.port, connection.state.readonly, protocol);
+    let key = (spec.name, connection.endpoint, connection.state.readonly, protocol);
     let published = connection.published.clone();
     let bytes = reply_cache.borrow_mut().reply(key, published.as_ref(), || {
         let view = connection.view(node, spec);

@@ -154,7 +154,7 @@ fn configure_queued(core: &mut Core, spec: &'static Spec, arguments: &[Bytes]) -
     let view = core.connection.view(&core.node, spec);
     let CommandOutcome { reply, action, .. } = connection::run(&mut core.connection.state, &view, spec, arguments);
     let pending = match action {
-        Some(Action::Server(action)) => server_actions::start(&core.node, action),
+        Some(Action::Server(action)) => server_actions::start_for(&core.node, core.connection.endpoint, action),
         _ => None,
     };
     Box::pin(async move {

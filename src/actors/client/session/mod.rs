@@ -18,6 +18,7 @@ mod census;
 mod connection;
 mod control;
 mod core;
+mod coverage;
 mod departure;
 mod discovery;
 mod dispatch;

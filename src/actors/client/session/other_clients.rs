@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keyval_dispatch::Spec;
 use keyval_messages::client::{CommandArgsVec, Reply};
-use keyval_settings::ListScope;
+use keyval_settings::ReportScope;
 use keyval_types::NodeId;
 
 use super::Core;
@@ -89,7 +89,7 @@ impl Session {
         };
         if !is_needed
             || !self.core.connection.forwards()
-            || self.core.node.settings.client_list_scope == ListScope::Node
+            || self.core.node.settings.client_list_scope == ReportScope::Node
         {
             return Some(arguments);
         }

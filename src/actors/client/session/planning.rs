@@ -16,6 +16,7 @@ use super::Session;
 use super::actor::{Context, Handles};
 use super::multi_key;
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::clients::Endpoint;
 
 /// It is time to plan a stale command again. This is a message, not a callback, so that the session resumes reading afterwards.
 #[derive(Debug, Message)]
@@ -38,7 +39,7 @@ impl Core {
     pub(super) fn refresh_for_batch(&mut self) {
         self.connection.refresh(&self.node);
         self.connection.plan_by(self.worker.store().dictionary());
-        self.connection.covers_mesh &= !self.pipeline.is_done();
+        self.connection.covers_others &= !self.pipeline.is_done();
     }
 
     fn add_planned(&mut self, spec: &'static Spec, arguments: CommandArgsVec) -> Result<(), Reply> {
@@ -93,12 +94,15 @@ impl Session {
         if multi_key::is_for_series(&self.core, spec, &arguments) {
             return multi_key::add_to_series(&mut self.core, spec, arguments, layout);
         }
-        if self.core.connection.port == PortKind::Cluster && depends_on_heads(spec) {
+        if self.core.connection.port() == PortKind::Cluster && depends_on_heads(spec) {
             if self.core.connection.published.is_none() {
                 return self.core.reply(errors::joining());
             }
+            if is_on_all_keys(spec) && spec.writes() && self.core.connection.endpoint == Endpoint::Replica {
+                return self.core.reply(Reply::error("READONLY You can't write against a read only replica."));
+            }
             if is_on_all_keys(spec) {
-                self.core.connection.prepare_for_all_keys(&self.core.node);
+                self.core.connection.prepare_for_all_keys(&self.core.node, spec, &arguments);
             } else {
                 self.core.connection.update_heads(&self.core.node);
             }
@@ -112,8 +116,8 @@ impl Session {
 impl Handles<Replan> for Session {
     fn handle(&mut self, _: Replan, _context: &mut Context) {
         self.core.refresh_for_batch();
-        if self.core.connection.port == PortKind::Cluster {
-            self.core.connection.prepare_for_all_keys(&self.core.node);
+        if self.core.connection.port() == PortKind::Cluster {
+            self.core.connection.update_heads(&self.core.node);
         }
         let planner = self.core.connection.planner(&self.core.node);
         let reach = self.core.connection.reach_of_all_keys();

@@ -79,7 +79,7 @@ fn nanos_between(start: Instant, end: Instant) -> u64 {
 impl Statistics {
     pub fn new(node: Arc<Node>, worker: Rc<Worker>, client: &Client, so_far: ClientStatistics) -> Self {
         let ClientStatistics { client_name, database, in_flight } = so_far;
-        let is_on_cluster_port = client.port == PortKind::Cluster;
+        let is_on_cluster_port = client.endpoint.kind() == PortKind::Cluster;
         Self { node, worker, client: client.from, client_name, is_on_cluster_port, database, in_flight }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix::AsyncContext;
+use keyval_engine::commands::cross_range::may_escape;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_pipeline::PipelineStep;
@@ -59,6 +60,12 @@ impl Core {
     fn submit(&mut self, mut requests: Vec<RangeRequest>) {
         if self.connection.state.no_touch {
             requests.iter_mut().for_each(|request| request.is_no_touch = true);
+        }
+        if !self.connection.forwards() {
+            for script in requests.iter_mut().filter(|request| may_escape(&request.words)) {
+                self.connection.update_heads(&self.node);
+                script.visible_ranges = self.connection.ranges_of_scripts();
+            }
         }
         let forwards = self.connection.passes_on(&self.node, || requests.iter().any(|request| request.write));
         let submit = Submit {

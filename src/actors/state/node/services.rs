@@ -6,6 +6,7 @@ use keyval_types::NodeId;
 use super::Node;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::groups::GroupsInput;
+use crate::actors::state::mesh_figures;
 use crate::actors::state::messages::{Caller, ReportWanted, TaskWanted};
 use crate::actors::state::timeseries::TimeseriesInput;
 
@@ -28,6 +29,10 @@ impl Node {
             ServiceRequest::Trace(request) => self.activity.traces.offer_request(caller, request),
             ServiceRequest::Clients(request) => self.clients.requests.offer(caller, request),
             ServiceRequest::Timeseries(request) => self.timeseries.offer(TimeseriesInput::Request(caller, request)),
+            ServiceRequest::Figures(request) => {
+                self.respond(caller, ServiceResponse::Figures(mesh_figures::answer(self, request)));
+                true
+            }
             ServiceRequest::Origins => {
                 self.respond(caller, ServiceResponse::Origins(self.connections.current_origins()));
                 true

@@ -9,7 +9,7 @@ use keyval_acl::{KeyAccess, User};
 use keyval_broker::Scope;
 use keyval_control::dictionary::scripts::EvictionRisk;
 use keyval_dispatch::pubsub::Command;
-use keyval_dispatch::view::{ConnectionState, PortKind};
+use keyval_dispatch::view::ConnectionState;
 use keyval_dispatch::{Flags, IndexAccess, Spec, Work, acl, errors, find, with_categories_of};
 use keyval_engine::commands::Args;
 use keyval_engine::commands::scripting::{Server, Sha};
@@ -21,6 +21,7 @@ use keyval_store::search::to_reply;
 use keyval_types::Database;
 
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::clients::Endpoint;
 use crate::actors::state::node::Node;
 use crate::actors::state::view::view_for;
 
@@ -144,10 +145,10 @@ impl Server for ScriptServer {
             }
             Work::Connection(_) => {
                 // A script sees what a new connection to the client port would.
-                let view = view_for(&self.node, spec, 0, PortKind::Plain, self.node.observed().as_ref());
+                let view = view_for(&self.node, spec, 0, Endpoint::Client, self.node.observed().as_ref());
                 let mut state = ConnectionState::new(0, false);
                 state.database = database;
-                let outcome = self.node.run_command(&mut state, &view, spec, &arguments);
+                let outcome = self.node.run_command(&mut state, (&view, None), spec, &arguments);
                 // A script may run several times, and an action could not be rolled back.
                 outcome.action.is_none().then_some(outcome.reply)
             }

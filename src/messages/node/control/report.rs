@@ -23,6 +23,10 @@ pub enum Report {
     Flushes(FlushReport),
     /// What has been posted to the webhook. None if no webhook is set any more. Needs feature level 12.
     Deliveries(Option<Deliveries>),
+    /// The address of a drone's replica port, or an empty text if it has none. Needs feature level 13.
+    ReplicaPort(NodeId, String),
+    /// This incarnation of a node will soon close its client ports. Needs feature level 13.
+    Closing(NodeId, Incarnation),
 }
 
 /// The announcement that a process is about to exit.

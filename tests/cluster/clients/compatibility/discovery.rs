@@ -113,13 +113,19 @@ fn sentinel_clients_find_the_roles_that_they_check() {
     let expected = [0, 1, 2].map(|node| if node == primary { PRIMARY_ROLE } else { replica_role.as_str() });
     until("the roles agree with the list", PATIENCE, || roles(&mesh) == expected);
     let replica = &mesh.nodes[mesh.others(primary)[0]];
-    expect(&mut connect(&replica.cluster), &[("ROLE", PRIMARY_ROLE)]);
+    assert!(ask(&mut connect(&replica.cluster), "ROLE").starts_with("[master "));
     expect(&mut connect(&replica.client), &[("SET k v", "OK")]);
 
     let (mut sentinel, replies) = replay(&replica.client, STACK_EXCHANGE_SENTINEL);
     assert!(replies[3].contains("redis_mode:sentinel"), "{replies:?}");
     let address = format!("[{}]", mesh.nodes[primary].client.replace(':', " "));
-    expect(&mut sentinel, &[("SENTINEL GET-MASTER-ADDR-BY-NAME shop", &address), ("SENTINEL REPLICAS shop", "[]")]);
+    expect(&mut sentinel, &[("SENTINEL GET-MASTER-ADDR-BY-NAME shop", &address)]);
+    let listed = ask(&mut sentinel, "SENTINEL REPLICAS shop");
+    assert_eq!(
+        listed.matches(" flags slave ").count(),
+        2,
+        "the client fails over quickly only to a node that it knows"
+    );
     let (mut data, replies) = replay(&mesh.nodes[primary].client, STACK_EXCHANGE);
     assert!(replies[5].contains("role:master") && replies[6].contains("redis_mode:standalone"), "{replies:?}");
     expect(&mut data, &[("ROLE", PRIMARY_ROLE)]);

@@ -1,4 +1,4 @@
-//! On the cluster port, a node reports the keyspace events of its own slots.
+//! The events of a key keep their order. On the cluster port, a node reports those of its own slots.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,6 +50,31 @@ fn each_event_is_reported_by_the_head_of_its_slot_alone() {
             assert_receives(standalone, &channel, &keys.iter().collect::<Vec<_>>());
             let own = keys.iter().zip(&heads).filter(|(_, head)| **head == node).map(|(key, _)| key);
             assert_receives(cluster, &channel, &own.collect::<Vec<_>>());
+        }
+    }
+}
+
+#[test]
+fn the_events_of_a_key_keep_their_order_when_a_transaction_moves_it() {
+    for (spread, length) in [("always", 1), ("never", 30_000)] {
+        let mesh = notifying_mesh(plan(3, 2).with_spread(spread).with("KEYVAL__NODE__WORKERS", "2"));
+        let mut writer = connect(&mesh.nodes[0].client, 0);
+        expect(&mut writer, &[("CONFIG SET notify-keyspace-events KA", "OK")]);
+        for (number, moving) in ["RENAME # work", "RENAMENX # work", "MOVE # 1"].repeat(3).into_iter().enumerate() {
+            let key = format!("inbox:{number}");
+            assert_eq!(ask(&mut writer, &format!("RPUSH {key}{}", " x".repeat(length))), length.to_string());
+            let mut subscriber = subscribe(&mesh.nodes[1].client, &format!("__keyspace@0__:{key}"));
+            let lines = ["DEL work", "MULTI", "RPUSH # y", moving, "SET # again", "EXEC"];
+            lines.into_iter().for_each(|line| _ = ask(&mut writer, &line.replace('#', &key)));
+            let mut events = Vec::new();
+            while events.last().is_none_or(|event| event != "set") {
+                let message = show(subscriber.reply().expect("a message"));
+                events.push(message.trim_end_matches(']').rsplit(' ').next().expect("an event").to_owned());
+            }
+            // The event of the first push may have arrived too.
+            events.dedup();
+            let departure = if moving.starts_with("MOVE") { "move_from" } else { "rename_from" };
+            assert_eq!(events, ["rpush", departure, "set"], "{spread}: {moving}");
         }
     }
 }

@@ -86,7 +86,7 @@ fn a_cached_key_is_invalidated_by_a_transaction() {
 }
 
 #[test]
-fn the_cluster_port_refuses_other_slots_and_applies_nothing() {
+fn the_cluster_port_refuses_other_slots_unless_a_script_uses_them_undeclared() {
     let mesh = start_apart(plan(1, 1));
     let client = &mut Client::connect(&mesh.nodes[0].cluster, PATIENCE).expect("the node runs");
     let exchanges = [
@@ -94,9 +94,10 @@ fn the_cluster_port_refuses_other_slots_and_applies_nothing() {
         ("BLPOP a b 0;WATCH a b;EVAL \"return(1)\" 2 a b", "CROSSSLOT CROSSSLOT CROSSSLOT"),
         ("MULTI;SET a 1;SET b 1;EXEC", "CROSSSLOT"),
         ("MULTI;SET a 1;SELECT 1;EXEC", "ERR EXECABORT"),
-        ("EVAL \"redis.call('SET','a',1)redis.call('SET','b',1)\" 1 a", "CROSSSLOT"),
-        ("MULTI;SET a 1;EVAL \"redis.call('SET','b',1)\" 1 a;EXEC", "CROSSSLOT"),
         ("DBSIZE", "0"),
+        ("EVAL \"redis.call('SET','a',1)redis.call('SET','b',1)\" 1 a;GET a", "nil 1"),
+        ("MULTI;INCR a;EVAL \"return(redis.call('INCR','b'))\" 1 a;EXEC", "[2 2]"),
+        ("EVAL \"redis.call('FLUSHDB')\" 0;SET a 3;SET b 3;DBSIZE", "nil OK OK 2"),
     ];
     expect(client, &exchanges);
 }

@@ -1,4 +1,4 @@
-//! Cluster clients see a packed mesh as one primary with replicas.
+//! With `compatibility` 0.6, cluster clients see a packed mesh as one primary with replicas.
 
 use std::process::Command;
 
@@ -29,12 +29,17 @@ fn assert_has(reply: &str, part: &str) {
 fn packed_mesh() -> (Mesh, [usize; 3]) {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);
+    mesh.ctl(0, &["compatibility", "0.6"]).expect("a report");
+    until("all nodes have the value", PATIENCE, || {
+        (0..3).all(|node| ask(&mut cluster_port(&mesh, node), "CONFIG GET compatibility") == "[compatibility 0.6]")
+    });
     let mut holders = Vec::new();
     until("all nodes know two serving replicas", PATIENCE, || {
         holders = mesh.holder_states(0, "a");
         let is_settled = holders.len() == 2 && holders.iter().all(|(_, state)| state == "serving");
         is_settled && (1..3).all(|node| mesh.holder_states(node, "a") == holders)
     });
+    mesh.until_redirecting();
     let [head, tail] = [holders[0].0, holders[1].0];
     (mesh, [head, tail, 3 - head - tail])
 }
@@ -110,8 +115,9 @@ fn a_replica_answers_for_its_primary_and_is_not_offered_once_it_fails() {
 #[test]
 fn the_tools_of_valkey_find_a_cluster_where_an_early_go_redis_does_not() {
     let Some(cli) = valkey_cli() else { return };
-    let (mesh, [_, tail, _]) = packed_mesh();
-    let node = &mesh.nodes[tail];
+    let mesh = start(plan(3, 2).with_spread("auto"));
+    until_packed(&mesh);
+    let node = &mesh.nodes[1];
     let run = |program: &str, address: &str, arguments: &str| {
         let (host, port) = address.rsplit_once(':').expect("a port");
         let mut command = Command::new(cli.with_file_name(program));
@@ -124,7 +130,7 @@ fn the_tools_of_valkey_find_a_cluster_where_an_early_go_redis_does_not() {
             assert_has(&run("valkey-cli", address, line), "cluster_state:ok");
         }
     }
-    assert_has(&run("valkey-cli", &node.cluster, &format!("--cluster check {}", node.cluster)), "2 additional replica");
+    assert_has(&run("valkey-cli", &node.cluster, &format!("--cluster check {}", node.cluster)), "1 additional replica");
     let benchmark = run("valkey-benchmark", &node.cluster, "--cluster -t set,get -n 50 -c 2 -q");
     assert_eq!(benchmark.matches("requests per second").count(), 2, "{benchmark}");
 

@@ -2,6 +2,7 @@
 
 mod counts;
 mod logs;
+mod mesh_wide;
 mod monitor;
 
 use std::collections::BTreeMap;
@@ -28,7 +29,7 @@ pub fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) ->
 }
 
 fn info(address: &str, sections: &str) -> BTreeMap<String, String> {
-    let text = ask(&mut connect(address, 0), &format!("INFO {sections}"));
+    let text = ask(&mut connect(address, 0), &format!("INFO {sections} node"));
     text.lines().filter_map(|line| line.split_once(':')).map(|(name, value)| (name.into(), value.into())).collect()
 }
 
@@ -41,6 +42,7 @@ fn number(info: &BTreeMap<String, String>, line: &str, field: &str) -> u64 {
 
 /// Keys that a node heads, across its workers.
 pub fn keys_headed_by(mesh: &Mesh, node: usize) -> Vec<String> {
+    mesh.until_redirecting();
     let mut client = connect(&mesh.nodes[node].cluster, 0);
     let keys = (0..120).map(|number| format!("k{number}"));
     keys.filter(|key| !ask(&mut client, &format!("OBJECT REFCOUNT {key}")).starts_with("-MOVED")).collect()

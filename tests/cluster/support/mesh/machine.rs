@@ -9,8 +9,8 @@ const FIRST_PORT: u16 = 21_000;
 const BLOCKS: u16 = 19;
 const NODES_PER_BLOCK: u16 = 50;
 
-/// The offsets of a node's client, cluster, console and peer ports.
-const PORT_OFFSETS: [u16; 4] = [0, 1000, 2000, 10_000];
+/// The offsets of a node's client, cluster, console, replica and peer ports.
+const PORT_OFFSETS: [u16; 5] = [0, 1000, 2000, 3000, 10_000];
 
 /// A test may run two meshes, and each needs a port block.
 const MAX_TESTS: usize = 8;

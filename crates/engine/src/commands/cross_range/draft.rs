@@ -23,7 +23,7 @@ use super::protocol::{Plan, RangeStep, StepResult};
 use super::staging::Staged;
 use super::usage::{self, Presence};
 use crate::commands::tally::{Observation, ScriptCalls};
-use crate::commands::{Args, CallContext, ChangeLog, DataCommand, Txn, arg_list};
+use crate::commands::{Args, CallContext, CallRules, ChangeLog, DataCommand, Txn, arg_list};
 use crate::keyspace::Keyspace;
 use crate::keyspace::collection::CollectionId;
 
@@ -452,7 +452,10 @@ fn run_command(txn: &mut Txn<'_>, arguments: &[Bytes], is_scripted: bool) -> Res
         return Err(Stop::Refused(Reply::error("ERR a step of a cross-range transaction cannot run a script")));
     }
     txn.tally().is_step = true;
+    let rules = txn.rules();
+    txn.set_rules(CallRules { is_scripted, ..rules });
     let reply = txn.run(call);
+    txn.set_rules(rules);
     txn.tally().is_step = false;
     if is_scripted && txn.tally().is_monitored() {
         let database = txn.pinned_database().unwrap_or_default();

@@ -54,6 +54,7 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
                 ranges_in_use: &ranges_in_use,
                 whereabouts: &whereabouts,
                 writes: request.write,
+                visible_ranges: request.visible_ranges.as_deref().map(Vec::as_slice),
                 is_staging: Cell::new(false),
                 witness: RefCell::new(Witness::of(Args(&args))),
                 failure: RefCell::default(),
@@ -122,6 +123,8 @@ pub(super) struct Executor<'a> {
     pub whereabouts: &'a RefCell<Whereabouts>,
     /// Whether the transaction may write. If not, it reads a moving key where it is.
     pub writes: bool,
+    /// See [`RangeRequest::visible_ranges`].
+    pub visible_ranges: Option<&'a [RangeId]>,
     /// Whether the running command has staged a page. A pull must not stage another collection in between.
     pub is_staging: Cell<bool>,
     witness: RefCell<Option<Witness>>,

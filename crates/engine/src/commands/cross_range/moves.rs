@@ -149,7 +149,7 @@ impl Executor<'_> {
             steps.extend(destination.stage(page.records));
             page = page_of(self.round(steps)?.into_iter().next())?;
         }
-        let mut messages = self.notifications(transfer, source, target);
+        let (of_source, mut messages) = self.notifications(transfer, source, target);
         let mut outbox = Outbox::default();
         outbox.configure(self.layout.options(target.0));
         new_kind.into_iter().for_each(|new_kind| outbox.notify_overwritten(target.1, old_kind, new_kind));
@@ -157,13 +157,20 @@ impl Executor<'_> {
         let mut steps = destination.finish(page.records, messages, command.needs_memory);
         if !matches!(transfer, Transfer::Copy { .. }) {
             let changes = vec![Change::Delete(source_key)];
-            steps.push((source_range, RangeStep::Write { changes, messages: Vec::new(), needs_memory: false }));
+            steps.push((source_range, RangeStep::Write { changes, messages: of_source, needs_memory: false }));
         }
         self.round(steps)?;
         Ok(if transfer == Transfer::Rename { Reply::ok() } else { Reply::Integer(1) })
     }
 
-    fn notifications(&self, transfer: Transfer, source: Location<'_>, target: Location<'_>) -> Vec<Publication> {
+    /// The events of the source and those of the target. Each key's own range sends them, so that they keep their place among
+    /// that key's other events.
+    fn notifications(
+        &self,
+        transfer: Transfer,
+        source: Location<'_>,
+        target: Location<'_>,
+    ) -> (Vec<Publication>, Vec<Publication>) {
         let notify = |(database, key): Location<'_>, class: KeyspaceEvents, event: &'static str| {
             let mut outbox = Outbox::default();
             outbox.configure(self.layout.options(database));
@@ -175,9 +182,9 @@ impl Executor<'_> {
             Transfer::Copy { .. } => (None, "copy_to"),
             Transfer::Move => (Some("move_from"), "move_to"),
         };
-        let mut messages = notify(target, KeyspaceEvents::NEW_KEY, "new");
-        messages.extend(left.into_iter().flat_map(|event| notify(source, KeyspaceEvents::GENERIC, event)));
-        messages.extend(notify(target, KeyspaceEvents::GENERIC, arrived));
-        messages
+        let of_source = left.map(|event| notify(source, KeyspaceEvents::GENERIC, event)).unwrap_or_default();
+        let mut of_target = notify(target, KeyspaceEvents::NEW_KEY, "new");
+        of_target.extend(notify(target, KeyspaceEvents::GENERIC, arrived));
+        (of_source, of_target)
     }
 }

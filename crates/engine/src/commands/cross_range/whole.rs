@@ -1,7 +1,10 @@
 //! The commands on a whole sharded database inside a transaction or script. Each locks every range that it looks at.
+//!
+//! In a script of the cluster port they cover the slots of one node, including the keys of those slots that are in groups.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_types::{Database, RangeId};
 use twox_hash::XxHash3_64;
@@ -18,19 +21,69 @@ use crate::commands::{Join, Route, errors};
 impl Executor<'_> {
     pub(super) fn on_whole_database(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let entry = command.call.command;
-        let ranges: Vec<RangeId> = match entry.name {
+        let mut ranges: Vec<RangeId> = match entry.name {
             "flushall" => (0..self.ranges_in_use.get()).map(RangeId).collect(),
             _ => map.ranges().collect(),
         };
+        ranges.retain(|range| self.may_have_visible_keys(*range));
         self.whereabouts.borrow_mut().distrust_absences();
-        let everywhere =
-            || self.replies(ranges.iter().map(|range| (*range, command.step(owned(&command.call.args)))).collect());
+        let ask = |ranges: &[RangeId]| {
+            self.replies(ranges.iter().map(|range| (*range, command.step(owned(&command.call.args)))).collect())
+        };
         match entry.work.route {
             _ if entry.group == "cluster" => Ok(errors::not_in_transaction(entry.name)),
-            Route::Every(_) if entry.name == "randomkey" => Ok(self.choose(everywhere()?)),
-            Route::Every(join) => join_replies(everywhere()?, join),
+            Route::Every(_) if entry.name == "randomkey" => Ok(self.choose(ask(&ranges)?)),
+            Route::Every(_) if entry.name == "dbsize" && self.visible_ranges.is_some() => {
+                self.count_keys(self.visible_ranges, false)
+            }
+            Route::Every(join) if entry.writes() && self.visible_ranges.is_some() => {
+                let (groups, whole): (Vec<RangeId>, Vec<RangeId>) = ranges.iter().partition(|it| self.is_group(**it));
+                let reply = join_replies(ask(&whole)?, join)?;
+                if reply == Reply::ok() {
+                    groups.into_iter().try_for_each(|group| self.delete_visible_keys(command, group))?;
+                }
+                Ok(reply)
+            }
+            Route::Every(join) => Ok(self.without_hidden_keys(join_replies(ask(&ranges)?, join)?)),
             _ => self.scan(command, map),
         }
+    }
+
+    fn is_group(&self, range: RangeId) -> bool {
+        self.layout.groups.is_some_and(|table| table.of_range(range).is_some())
+    }
+
+    fn may_have_visible_keys(&self, range: RangeId) -> bool {
+        self.visible_ranges.is_none_or(|visible| visible.binary_search(&range).is_ok() || self.is_group(range))
+    }
+
+    /// Whether an item of a reply is a key of database 0 in another node's slot.
+    fn is_hidden(&self, item: &Reply) -> bool {
+        let (Some(visible), Reply::Bulk(key)) = (self.visible_ranges, item) else { return false };
+        visible.binary_search(&RangeId::of_key(key, self.layout.sharded)).is_err()
+    }
+
+    fn without_hidden_keys(&self, mut reply: Reply) -> Reply {
+        if let Reply::Array(keys) = &mut reply {
+            keys.retain(|key| !self.is_hidden(key));
+        }
+        reply
+    }
+
+    fn delete_visible_keys(&self, flush: Command<'_>, group: RangeId) -> Result<(), Failure> {
+        let listed = self.reply(group, flush.step(vec!["KEYS".into(), "*".into()]))?;
+        let keys = match self.without_hidden_keys(listed) {
+            Reply::Array(keys) => keys,
+            error @ Reply::Error(_) => return Err(Failure::Refused(error)),
+            // A guess.
+            _ => Vec::new(),
+        };
+        let mut arguments = vec![Bytes::from("UNLINK")];
+        arguments.extend(keys.into_iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None }));
+        if arguments.len() > 1 {
+            self.reply(group, flush.step(arguments))?;
+        }
+        Ok(())
     }
 
     /// Counts the keys of database 0 while some move: all, or those in the slots of some sharded ranges.
@@ -66,7 +119,7 @@ impl Executor<'_> {
 
     /// One of the keys that the ranges have chosen.
     fn choose(&self, mut keys: Vec<Reply>) -> Reply {
-        keys.retain(|key| *key != Reply::Null);
+        keys.retain(|key| *key != Reply::Null && !self.is_hidden(key));
         let random = XxHash3_64::oneshot_with_seed(self.now.instant.0, &[]) as usize;
         random.checked_rem(keys.len()).map_or(Reply::Null, |index| keys.swap_remove(index))
     }
@@ -78,6 +131,18 @@ impl Executor<'_> {
             Err(error) => return Ok(error.into()),
         };
         let order = ScanOrder::new(map, self.layout.groups.map_or(0, GroupTable::departures));
-        scan.across(&order, |range, arguments| self.reply(range, command.step(arguments)))?.ok_or_else(malformed)
+        let page_of = |range: RangeId, arguments: Vec<Bytes>| {
+            if !self.may_have_visible_keys(range) {
+                return Ok(Reply::Array(vec![Reply::text("0"), Reply::Array(Vec::new())]));
+            }
+            Ok(match self.reply(range, command.step(arguments))? {
+                Reply::Array(mut page) if page.len() == 2 => {
+                    page[1] = self.without_hidden_keys(std::mem::replace(&mut page[1], Reply::Null));
+                    Reply::Array(page)
+                }
+                other => other,
+            })
+        };
+        scan.across::<Failure>(&order, page_of)?.ok_or_else(malformed)
     }
 }

@@ -132,7 +132,7 @@ impl Attempt<'_, '_> {
         (keys, arguments): Inputs<'_>,
     ) -> Result<Reply, CommandError> {
         let (outer, limits) = (self.txn.rules(), &self.scripting.limits);
-        let mut rules = CallRules { read_only: outer.read_only || self.is_read_only, ..outer };
+        let mut rules = CallRules { read_only: outer.read_only || self.is_read_only, is_scripted: true, ..outer };
         if let Some(flags) = flags {
             let only_reads = flags.has(ScriptFlags::NO_WRITES);
             if self.is_read_only && !only_reads {

@@ -164,6 +164,7 @@ impl<'a> Txn<'a> {
                 self.log.put_collection(hint, key, Stored::decode(&rest), entry.expires_ms);
             }
         }
+        self.log.expired_fields += expired as u64;
         self.log.outbox.notify_expired_fields(key, expired == len);
         self.log.apply_early(&mut self.ranges);
     }

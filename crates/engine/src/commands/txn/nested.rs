@@ -24,6 +24,8 @@ pub struct CallRules<'a> {
     pub read_only: bool,
     /// The error for commands that may need memory, if the range has none to spare.
     pub out_of_memory: Option<&'a Reply>,
+    /// Whether a script calls them.
+    pub is_scripted: bool,
 }
 
 /// The keys that belong to the keyspace of a transaction.

@@ -36,7 +36,7 @@ impl Executor {
         ctx: &mut Context,
     ) {
         let mut log: Box<ChangeLog> = ctx.shared.change_log.take().expect("one command runs at a time");
-        ctx.shared.memory.count_expired(log.expired());
+        ctx.shared.memory.count_expired(log.expired(), log.expired_fields());
         // A transaction may delete a key because it moves it away, under an earlier table of groups.
         if ctx.shared.groups.is_moving() && !matches!(invocation.operation, Operation::Participant) {
             let StoreContext { cleared, groups, .. } = &mut *ctx.shared;

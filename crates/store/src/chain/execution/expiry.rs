@@ -97,12 +97,14 @@ impl Executor {
         expired.retain(|key| !self.is_locked(range, key));
         let count = expired.len();
         if count > 0 {
-            ctx.shared.memory.count_expired(count as u64);
+            ctx.shared.memory.count_expired(count as u64, 0);
             self.delete_keys(replication, range, expired, (KeyspaceEvents::EXPIRED, "expired"), ctx);
         }
         let fields = self.unlocked(range, self.ranges[range].keyspace.expire_fields(ctx.now.wall_ms, most - count));
         let count = count + fields.len();
         if !fields.is_empty() {
+            let expired = self.ranges[range].keyspace.count_expired_fields(&fields, ctx.now.wall_ms);
+            ctx.shared.memory.count_expired(0, expired as u64);
             self.delete_fields(replication, range, fields, ctx);
         }
         count

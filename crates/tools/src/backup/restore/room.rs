@@ -78,7 +78,7 @@ fn capacity(settings: Option<&MeshState>, connection: &mut Connection) -> Result
     }
     let roster: Nodes = json(connection, "NODES")?;
     let limit_of = |address: &str| -> Option<u64> {
-        let info = connection.connect_options().connect(address).ok()?.text(&["INFO", "memory"]).ok()?;
+        let info = connection.connect_options().connect(address).ok()?.text(&["INFO", "memory", "node"]).ok()?;
         info.lines().find_map(|line| line.strip_prefix("maxmemory:")?.parse().ok())
     };
     let mut limits = Vec::new();

@@ -159,7 +159,7 @@ impl Session {
     #[inline]
     fn begin_turn(&mut self, now: Now) -> Turn {
         self.core.pipeline.set_ordering(self.core.connection.ordering(&self.core.node));
-        self.core.connection.covers_mesh &= !self.core.pipeline.is_done();
+        self.core.connection.covers_others &= !self.core.pipeline.is_done();
         Turn::new(now, session_ticket(self.core.client.id))
     }
 

@@ -8,6 +8,7 @@ use super::read::Member;
 use super::reader::{Operands, Reader, bytes_of};
 use super::stop::Stop;
 use crate::commands::cross_range::gather::Scratch;
+use crate::commands::outbox::take_events_of;
 use crate::commands::{CommandError, Txn};
 use crate::keyspace::Kind;
 use crate::values::list::ListMut;
@@ -113,7 +114,8 @@ impl<'a> Effects<'a> {
             0 => self.write(&[])?,
             _ => {}
         }
-        let (Reader { executor, command, map, .. }, messages) = (self.reader, std::mem::take(&mut self.messages));
+        let Reader { executor, command, map, .. } = self.reader;
+        let messages = take_events_of(key, &mut self.messages);
         executor.store(*command, *map, key, &mut self.scratch, messages)?;
         executor.discard(self.scratch)?;
         Ok(Reply::Integer(len as i64))

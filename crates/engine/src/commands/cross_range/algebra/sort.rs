@@ -27,7 +27,7 @@ pub(super) fn sort(reader: &Reader<'_>) -> Result<Reply, Stop> {
     if first.kind.is_some_and(|kind| !SORTED_KINDS.contains(&kind)) {
         return Err(CommandError::WrongType.into());
     }
-    first.kind.into_iter().for_each(|kind| sort.adapt_to(kind));
+    first.kind.into_iter().for_each(|kind| sort.adapt_to(kind, reader.command.is_scripted));
     let mut run = Run { reader, sort: &sort, effects: Effects::new(reader, &operands), lookups: Lookups::default() };
     let elements = if sort.keeps_order { run.select_unsorted(key, first)? } else { run.select_sorted(key, first)? };
     let values = run.values(elements)?;

@@ -65,6 +65,7 @@ pub(crate) struct Memory {
     /// The memory use last reported for heartbeats, in thousandths of the limit.
     reported: u16,
     gone: RemovedKeys,
+    expired_fields: u64,
     evicted: BTreeMap<Scope, u64>,
 }
 
@@ -250,14 +251,19 @@ impl Memory {
         self.gone
     }
 
+    pub fn expired_fields(&self) -> u64 {
+        self.expired_fields
+    }
+
     /// How many keys of each scope this store's heads have evicted.
     pub fn evicted(&self) -> &BTreeMap<Scope, u64> {
         &self.evicted
     }
 
     #[inline]
-    pub(super) fn count_expired(&mut self, keys: u64) {
+    pub(super) fn count_expired(&mut self, keys: u64, fields: u64) {
         self.gone.expired += keys;
+        self.expired_fields += fields;
     }
 
     pub(super) fn count_evicted(&mut self, range: RangeId, key: &[u8]) {

@@ -1,0 +1,270 @@
+//! The slot maps: `CLUSTER SLOTS`, `SHARDS`, `NODES` and `REPLICAS`.
+//!
+//! Adjacent ranges with the same head form one run. Addresses are those of the cluster and replica
+//! ports, whichever port was asked, and are spelled as in `MOVED`. A node without an address is left
+//! out.
+
+use std::collections::BTreeMap;
+
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::{Member, MemberState, Role};
+use keyval_types::{MeshId, NodeId, Slot};
+
+use super::roles::{Replica, Roles, future_primaries, has_fixed_roles, has_single_head, is_offered, replica_address};
+use super::{host_and_port, node_hex};
+use crate::errors;
+use crate::view::View;
+
+/// A run of slots, first and last.
+type Run = (u16, u16);
+
+/// A cluster port or a replica port, which clients take for a node of its own.
+#[derive(Clone, Copy)]
+pub(super) struct Endpoint<'a> {
+    pub member: &'a Member,
+    address: &'a str,
+    is_replica_port: bool,
+}
+
+impl<'a> Endpoint<'a> {
+    fn cluster_port(member: &'a Member) -> Self {
+        Self { member, address: &member.node.addresses.cluster, is_replica_port: false }
+    }
+
+    fn of_replica(Replica { member, address, .. }: Replica<'a>) -> Self {
+        Self { member, address, is_replica_port: address != member.node.addresses.cluster }
+    }
+
+    fn id(self, mesh: MeshId) -> String {
+        endpoint_id(mesh, self.member.node.id, self.is_replica_port)
+    }
+}
+
+/// The id of a replica port has the complement of the mesh's digits.
+fn endpoint_id(mesh: MeshId, node: NodeId, is_replica_port: bool) -> String {
+    node_hex(if is_replica_port { MeshId(!mesh.0) } else { mesh }, node)
+}
+
+/// `CLUSTER MYID`
+pub(super) fn own_id(view: &View) -> String {
+    let is_replica_port = Roles::of(view).is_some_and(|roles| roles.is_on_replica_port);
+    endpoint_id(view.mesh().unwrap_or(MeshId(0)), view.me.node, is_replica_port)
+}
+
+/// `CLUSTER MYSHARDID`
+pub(super) fn shard_id(view: &View) -> String {
+    let primary = Roles::of(view).and_then(|roles| roles.own_primary());
+    node_hex(view.mesh().unwrap_or(MeshId(0)), primary.map_or(view.me.node, |primary| primary.node.id))
+}
+
+/// The runs of slots in order, each with its head and, if `with_others`, the other replicas that serve reads.
+fn runs(published: &Published, with_others: bool) -> Vec<(Run, Vec<&Member>)> {
+    let dictionary = &published.dictionary;
+    let ranges = dictionary.sharded_ranges();
+    let mut runs: Vec<(Run, Vec<&Member>)> = Vec::new();
+    for (range, chain) in dictionary.sharded() {
+        let Some(head) = chain.head() else { continue };
+        let others = chain.serving().filter(|other| with_others && other.node != head.node);
+        let members = std::iter::once(head).chain(others).filter_map(|holder| dictionary.roster.get(&holder.node));
+        let members: Vec<&Member> =
+            members.filter(|member| host_and_port(&member.node.addresses.cluster).is_some()).collect();
+        if members.first().is_none_or(|first| first.node.id != head.node) {
+            continue;
+        }
+        let (Slot(first), Slot(last)) = range.slots(ranges);
+        match runs.last_mut() {
+            Some((run, before)) if are_same(before, &members) && run.1 + 1 == first => run.1 = last,
+            _ => runs.push(((first, last), members)),
+        }
+    }
+    runs
+}
+
+fn are_same(some: &[&Member], others: &[&Member]) -> bool {
+    some.iter().map(|member| member.node.id).eq(others.iter().map(|member| member.node.id))
+}
+
+pub(super) fn runs_by_node(published: &Published) -> BTreeMap<NodeId, Vec<Run>> {
+    let mut by_node: BTreeMap<NodeId, Vec<Run>> = BTreeMap::new();
+    for (run, members) in runs(published, false) {
+        by_node.entry(members[0].node.id).or_default().push(run);
+    }
+    by_node
+}
+
+/// Builds the replies of a node that knows its mesh.
+pub(super) struct Map<'a> {
+    view: &'a View,
+    published: &'a Published,
+    dictionary: &'a Dictionary,
+    roles: Roles<'a>,
+}
+
+impl<'a> Map<'a> {
+    pub fn of(view: &'a View) -> Result<Self, Reply> {
+        let (published, roles) = view.published.as_deref().zip(Roles::of(view)).ok_or_else(errors::joining)?;
+        Ok(Self { view, published, dictionary: &published.dictionary, roles })
+    }
+
+    /// The endpoint with this id, as `CLUSTER NODES` spells it.
+    pub fn find(&self, id: &[u8]) -> Result<Endpoint<'a>, Reply> {
+        let cluster_ports = self.dictionary.roster.values().map(Endpoint::cluster_port);
+        let mut endpoints = cluster_ports.chain(self.roles.replicas.iter().copied().map(Endpoint::of_replica));
+        let unknown =
+            || Reply::error(format!("ERR Unknown node {}", String::from_utf8_lossy(&id[..id.len().min(128)])));
+        endpoints.find(|endpoint| endpoint.id(self.dictionary.mesh).as_bytes() == id).ok_or_else(unknown)
+    }
+
+    /// `CLUSTER SLOTS`. After `READONLY`, the replicas of a slot are the nodes with a copy, if those serve reads.
+    pub fn slots(&self, readonly: bool) -> Reply {
+        let dictionary = self.dictionary;
+        let is_fixed = has_fixed_roles(dictionary);
+        let is_by_layout = !is_fixed && !has_single_head(dictionary);
+        let lists_copies = readonly && dictionary.settings.read_any.is_some() && (is_fixed || is_by_layout);
+        // phpredis fails if a primary without replicas redirects it to a node that it has not heard of.
+        let newcomers = if is_by_layout { future_primaries(dictionary) } else { Vec::new() };
+        let mut descriptions = Vec::new();
+        for ((first, last), members) in runs(self.published, lists_copies) {
+            let (head, copies) = members.split_first().expect("a run has a head");
+            let mut replicas: Vec<Endpoint<'_>> = copies.iter().filter_map(|copy| self.reading_port(copy)).collect();
+            if replicas.is_empty() {
+                let offered = self.roles.replicas_of(head.node.id).filter(|it| is_offered(dictionary, it.member));
+                replicas.extend(offered.map(Endpoint::of_replica));
+            }
+            let unlisted = newcomers.iter().filter(|drone| members.iter().all(|it| it.node.id != drone.node.id));
+            replicas.extend(unlisted.copied().map(Endpoint::cluster_port));
+            let endpoints = std::iter::once(Endpoint::cluster_port(head)).chain(replicas);
+            let mut description = vec![Reply::Integer(first.into()), Reply::Integer(last.into())];
+            description.extend(endpoints.filter_map(|endpoint| self.slot_node(endpoint)));
+            descriptions.push(Reply::Array(description));
+        }
+        Reply::Array(descriptions)
+    }
+
+    /// The endpoint at which clients read from a node's copies.
+    fn reading_port(&self, member: &'a Member) -> Option<Endpoint<'a>> {
+        if !has_fixed_roles(self.dictionary) {
+            return Some(Endpoint::cluster_port(member));
+        }
+        let address = replica_address(self.dictionary, member.node.id)?;
+        is_offered(self.dictionary, member).then_some(Endpoint { member, address, is_replica_port: true })
+    }
+
+    fn slot_node(&self, endpoint: Endpoint<'_>) -> Option<Reply> {
+        let (host, port) = host_and_port(endpoint.address)?;
+        let id = Reply::text(endpoint.id(self.dictionary.mesh));
+        Some(Reply::Array(vec![Reply::text(host), Reply::Integer(port.into()), id, Reply::Map(Vec::new())]))
+    }
+
+    /// `CLUSTER SHARDS`: each primary that has slots.
+    pub fn shards(&self) -> Reply {
+        let descriptions = runs_by_node(self.published).into_iter().filter_map(|(node, runs)| {
+            let slots = runs.into_iter().flat_map(|(first, last)| [first, last]);
+            let slots = Reply::Array(slots.map(|slot| Reply::Integer(slot.into())).collect());
+            let mut nodes = vec![self.shard_node(Endpoint::cluster_port(self.dictionary.member(node)?), "master")?];
+            let replicas = self.roles.replicas_of(node).map(Endpoint::of_replica);
+            nodes.extend(replicas.filter_map(|replica| self.shard_node(replica, "replica")));
+            Some(Reply::Map(vec![(Reply::text("slots"), slots), (Reply::text("nodes"), Reply::Array(nodes))]))
+        });
+        Reply::Array(descriptions.collect())
+    }
+
+    fn shard_node(&self, endpoint: Endpoint<'_>, role: &str) -> Option<Reply> {
+        let (host, port) = host_and_port(endpoint.address)?;
+        let health = if is_offered(self.dictionary, endpoint.member) { "online" } else { "fail" };
+        let fields = [
+            ("id", Reply::text(endpoint.id(self.dictionary.mesh))),
+            ("port", Reply::Integer(port.into())),
+            ("ip", Reply::text(host)),
+            ("endpoint", Reply::text(host)),
+            ("role", Reply::text(role)),
+            ("replication-offset", Reply::Integer(self.roles.offset())),
+            ("health", Reply::text(health)),
+        ];
+        Some(Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect()))
+    }
+
+    /// `CLUSTER NODES`: every drone, with or without slots, the asked node even if it is a witness, and the replica ports.
+    pub fn nodes(&self) -> Reply {
+        let by_node = runs_by_node(self.published);
+        let me = self.view.me.node;
+        let mut lines = Vec::new();
+        for member in self.dictionary.roster.values().filter(|it| it.node.id == me || it.node.role == Role::Drone) {
+            lines.extend(match self.roles.primary_of_cluster_port(member.node.id) {
+                Some(primary) => self.replica_line(Endpoint::cluster_port(member), primary),
+                None => self.primary_line(member, by_node.get(&member.node.id).map_or(&[][..], |runs| runs)),
+            });
+        }
+        if has_fixed_roles(self.dictionary) {
+            let replicas = self.roles.replicas.iter();
+            lines.extend(replicas.filter_map(|it| self.replica_line(Endpoint::of_replica(*it), it.primary)));
+        }
+        if self.view.member().is_none() {
+            let (host, port) = host_and_port(&self.view.me.addresses.cluster).unwrap_or_default();
+            let role = match self.roles.primary_of_cluster_port(me) {
+                Some(primary) => format!("slave {}", node_hex(self.dictionary.mesh, primary.node.id)),
+                None => "master -".to_owned(),
+            };
+            lines.push(format!("{} {host}:{port}@0 myself,{role} 0 0 0 connected", own_id(self.view)));
+        }
+        Reply::Verbatim(lines.into_iter().map(|line| line + "\n").collect())
+    }
+
+    /// `CLUSTER REPLICAS`: the lines of `CLUSTER NODES` for the replicas of a primary.
+    pub fn replicas(&self, id: &[u8]) -> Result<Reply, Reply> {
+        let Endpoint { member, is_replica_port, .. } = self.find(id)?;
+        if is_replica_port || self.roles.primary_of_cluster_port(member.node.id).is_some() {
+            return Err(Reply::error("ERR The specified node is not a master"));
+        }
+        let replicas = self.roles.replicas_of(member.node.id).map(Endpoint::of_replica);
+        Ok(Reply::Array(replicas.filter_map(|replica| self.replica_line(replica, member)).map(Reply::text).collect()))
+    }
+
+    fn is_asked(&self, endpoint: Endpoint<'_>) -> bool {
+        endpoint.member.node.id == self.view.me.node && endpoint.is_replica_port == self.roles.is_on_replica_port
+    }
+
+    /// The id and the addresses, with which a line of `CLUSTER NODES` begins.
+    fn line_start(&self, endpoint: Endpoint<'_>) -> Option<String> {
+        let (host, port) = host_and_port(endpoint.address)?;
+        let bus = host_and_port(&endpoint.member.node.addresses.peer).map_or(0, |(_, port)| port);
+        Some(format!("{} {host}:{port}@{bus}", endpoint.id(self.dictionary.mesh)))
+    }
+
+    fn primary_line(&self, member: &Member, runs: &[Run]) -> Option<String> {
+        let endpoint = Endpoint::cluster_port(member);
+        // Some clients insist on connecting to every node that is not flagged `fail`.
+        let is_gone = has_fixed_roles(self.dictionary) && runs.is_empty() && !is_offered(self.dictionary, member);
+        let (flags, link) = match member.standing {
+            _ if self.is_asked(endpoint) => ("myself,master", "connected"),
+            _ if is_gone => ("master,fail", "disconnected"),
+            MemberState::Suspect => ("master,fail?", "disconnected"),
+            _ => ("master", "connected"),
+        };
+        let mut line = format!("{} {flags} - 0 0 {} {link}", self.line_start(endpoint)?, self.config_epoch(member));
+        for (first, last) in runs {
+            line += &if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
+        }
+        Some(line)
+    }
+
+    fn replica_line(&self, endpoint: Endpoint<'_>, primary: &Member) -> Option<String> {
+        let (flags, link) = match (self.is_asked(endpoint), is_offered(self.dictionary, endpoint.member)) {
+            (true, _) => ("myself,slave", "connected"),
+            (false, true) => ("slave", "connected"),
+            (false, false) => ("slave,fail", "disconnected"),
+        };
+        let epoch = self.config_epoch(primary);
+        let primary = node_hex(self.dictionary.mesh, primary.node.id);
+        Some(format!("{} {flags} {primary} 0 0 {epoch} {link}", self.line_start(endpoint)?))
+    }
+
+    /// A primary's `config-epoch`: the last dictionary version that changed a range that it heads.
+    fn config_epoch(&self, primary: &Member) -> u64 {
+        let chains = self.dictionary.sharded().map(|(_, chain)| chain);
+        let headed = chains.filter(|chain| chain.head().is_some_and(|head| head.node == primary.node.id));
+        headed.map(|chain| chain.changed.0).max().unwrap_or(0)
+    }
+}
