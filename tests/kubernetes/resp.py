@@ -42,7 +42,7 @@ class Connection:
         return self.read()
 
     def info(self, field: str) -> int:
-        fields = dict(line.split(":", 1) for line in self.call("INFO").splitlines() if ":" in line)
+        fields = dict(line.split(":", 1) for line in self.call("INFO", "node").splitlines() if ":" in line)
         return int(fields[field])
 
     def read(self) -> Any:

@@ -44,8 +44,9 @@ fn assert_every_view_shows_the_outage(mesh: &Mesh) {
     let info = cluster(mesh, "INFO");
     assert!(info.contains("cluster_state:fail") && info.contains("cluster_slots_fail:16384"), "{info}");
     let nodes = cluster(mesh, "NODES");
-    let failed = nodes.matches("master,fail? ").count() + nodes.matches("slave,fail ").count();
-    assert_eq!((failed, nodes.matches(" disconnected").count()), (2, 2), "{nodes}");
+    // Each of the two nodes has a cluster port and a replica port.
+    let counts = ["master,fail", "slave,fail ", " disconnected"].map(|flags| nodes.matches(flags).count());
+    assert_eq!(counts, [2, 2, 4], "{nodes}");
     for view in [&["status"][..], &["map"], &["locate", "color"]] {
         assert!(!ctl_succeeds(mesh, view), "{view:?}");
     }

@@ -44,7 +44,7 @@ fn write(client: &mut Client, lasting: usize) -> (Vec<usize>, Vec<String>) {
 
 /// A numeric field of `INFO`.
 fn reported(client: &mut Client, name: &str) -> usize {
-    let info = client.ask(&["INFO"]).expect("a reply").text().expect("text");
+    let info = client.ask(&["INFO", "node"]).expect("a reply").text().expect("text");
     let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(str::to_owned));
     line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {info}"))
 }

@@ -111,7 +111,7 @@ pub struct Memory {
 
 impl Memory {
     pub fn of(mesh: &Mesh, node: usize) -> Self {
-        let info = call(&mut connect(mesh, node), "INFO memory").text().expect("text");
+        let info = call(&mut connect(mesh, node), "INFO memory node").text().expect("text");
         let field = |name: &str| {
             let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
             value.and_then(|value| value.parse::<usize>().ok()).unwrap_or_else(|| panic!("no {name} in {info}"))

@@ -116,7 +116,7 @@ fn info_keyspace_agrees_with_dbsize_on_both_ports_and_survives_a_lost_majority()
     pipeline(&mut connect(&mesh.nodes[0].client, 0), sets(200));
     pipeline(&mut connect(&mesh.nodes[0].client, 3), sets(8));
     let sizes = |address: &str| {
-        let info = info(address, "keyspace");
+        let info = super::fields(&ask(&mut connect(address, 0), "INFO keyspace"));
         ["db0", "db3"].map(|database| ["keys", "expires"].map(|field| number(&info, database, field)))
     };
     for node in &mesh.nodes {

@@ -29,7 +29,10 @@ pub fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) ->
 }
 
 fn info(address: &str, sections: &str) -> BTreeMap<String, String> {
-    let text = ask(&mut connect(address, 0), &format!("INFO {sections} node"));
+    fields(&ask(&mut connect(address, 0), &format!("INFO {sections} node")))
+}
+
+fn fields(text: &str) -> BTreeMap<String, String> {
     text.lines().filter_map(|line| line.split_once(':')).map(|(name, value)| (name.into(), value.into())).collect()
 }
 
