@@ -46,7 +46,8 @@ fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<ReadyEvent>
     let password = password.as_deref();
     let (mut late, mut known) = (Instant::now() + REPORT_INTERVAL, Vec::new());
     loop {
-        let missing = missing(&mut nodes, password)
+        let missing = (nodes.iter().find_map(|node| other_process_at(node, password)))
+            .or_else(|| missing(&mut nodes, password))
             .or_else(|| ask_each(&nodes[..1], password, pending_moves))
             .or_else(|| ask_each(&nodes, password, serious_problem));
         if known != nodes && nodes.iter().all(|node| !node.id.is_empty()) {
@@ -70,6 +71,13 @@ fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<ReadyEvent>
         }
         thread::sleep(POLL_INTERVAL); // polling interval
     }
+}
+
+/// Another keyval may answer at a node's port, while the node is about to exit because the port is taken.
+fn other_process_at(node: &NodeInfo, password: Option<&str>) -> Option<String> {
+    let server = Client::connect(&node.client, password, REPLY_TIMEOUT).ok()?.text(&["INFO", "server"]).ok()?;
+    let pid: u32 = server.lines().find_map(|line| line.strip_prefix("process_id:")?.parse().ok())?;
+    (pid != node.pid).then(|| format!("{}: the process {pid} has its port", node.name))
 }
 
 /// Returns the first complaint that `check` has about a node.

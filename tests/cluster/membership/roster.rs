@@ -17,6 +17,20 @@ fn a_local_mesh_is_healthy_and_even_when_it_reports_ready() {
     assert!((0..3).all(|node| mesh.is_well(node)));
 }
 
+#[test]
+fn keyval_local_fails_and_is_never_ready_while_another_mesh_has_its_ports() {
+    let mesh = Mesh::of(Plan::of(1, 1));
+    // The other mesh answers at once, so the outcome must not depend on how soon the node exits.
+    for _ in 0..5 {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut local = Command::new(binary());
+        local.args(["local", "--nodes", "1", "--copies", "1", "--port", &mesh.first_port().to_string()]);
+        let output = local.arg("--dir").arg(folder.path()).output().expect("keyval local starts");
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(!output.status.success() && !printed.contains("mesh ready"), "{printed}");
+    }
+}
+
 /// Runs `keyval ctl drop` on a pseudo-terminal on which `typed` is entered. Returns whether it succeeded, and the screen.
 fn drop_on_a_terminal(mesh: &Mesh, arguments: &str, typed: &str) -> (bool, String) {
     let command = format!("'{}' ctl --at {} drop {arguments}", binary(), mesh.nodes[0].client);
