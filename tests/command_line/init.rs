@@ -127,6 +127,22 @@ fn an_added_host_takes_over_edits_and_shared_names_but_founds_nothing() {
 }
 
 #[test]
+fn a_replacement_inherits_the_zone_and_one_remaining_host_can_found_the_mesh() {
+    let desk = Desk::new();
+    let (first, _) = desk.init(&format!("--hosts {HOSTS} --zones x,y,z"));
+    assert_eq!(desk.init("--commands").0, first);
+    desk.init("--replace 10.0.0.1=10.0.0.4");
+    let hosts = ["10.0.0.2", "10.0.0.3", "10.0.0.4"];
+    let settings = hosts.map(|host| desk.settings(&format!("mesh/{host}")));
+    assert!(settings.iter().all(|it| it.mesh.join == hosts.map(|host| format!("{host}:16234"))));
+    assert_eq!(
+        settings.each_ref().map(|it| (it.mesh.found, it.node.zone.as_str())),
+        [(true, "y"), (false, "z"), (false, "x")]
+    );
+    assert!(!desk.init("--commands").0.contains("10.0.0.1"));
+}
+
+#[test]
 fn a_renewal_replaces_only_the_certificates_and_keeps_their_names() {
     let desk = Desk::new();
     desk.init(&format!("--hosts {HOSTS} --alias 10.0.0.3=three.test"));
@@ -158,6 +174,11 @@ fn bad_input_is_refused_and_no_secret_is_overwritten() {
         ("--hosts 10.0.0.1 --set mesh.found=true", "cannot be chosen"),
         ("--hosts 10.0.0.1 --set memory.most=1", "not a setting"),
         ("--hosts 10.0.0.1 --acl missing.acl", "missing.acl"),
+        ("--hosts localhost,10.0.0.2", "cannot reach localhost"),
+        ("--hosts 10.0.0.1,::1", "cannot reach ::1"),
+        ("--hosts 10.0.0.1 --backup /home/ann/backups", "does not see the host's /home"),
+        ("--hosts 10.0.0.1 --set node.data_dir=/var/tmp/data", "does not see the host's /var/tmp"),
+        ("--hosts 10.0.0.1 --backup /var/backups/keyval/../../../tmp", "without `..`"),
         ("--renew", "mesh"),
     ] {
         desk.refuses(line, reason);
@@ -165,6 +186,10 @@ fn bad_input_is_refused_and_no_secret_is_overwritten() {
     desk.init("--hosts 10.0.0.1");
     desk.refuses("--hosts 10.0.0.2", "already has");
     desk.refuses("--add 10.0.0.2,10.0.0.1", "exists already");
+    desk.refuses("--add 127.0.0.1", "cannot reach");
+    desk.refuses("--remove 10.0.0.1", "only host");
+    desk.refuses("--replace 10.0.0.2=10.0.0.3", "no folder for 10.0.0.2");
+    desk.refuses("--retire 10.0.0.1", "begin with --remove");
 
     let other = Desk::new();
     other.init("--hosts 10.0.0.1");

@@ -42,13 +42,13 @@ fn the_printed_commands_give_three_hosts_with_tls_a_password_and_a_backup_and_la
         keyval ctl --at rediss://10.78.0.4:6234 export - | grep color
 
         {renew} --alias b=new.test > commands
-        . ./commands
+        fails keyval init mesh --check --wait 1s
+        cat commands | bash
         served() {{ openssl s_client -connect b:6234 -CAfile mesh/ca.crt -verify_hostname new.test -verify_return_error < /dev/null; }}
-        for _ in $(seq 100); do if served > /dev/null 2>&1; then break; fi; sleep 0.2; done
         served > /dev/null
 
         keyval init other --hosts a,b,c > commands
-        fails bash -e -c "$(sed -n 2,3p commands)"
+        fails bash commands
         ssh a 'cat /etc/keyval/secret' | cmp - mesh/secret"#
     );
     let Some(output) = at_the_desk(&script) else { return };
@@ -57,6 +57,7 @@ fn the_printed_commands_give_three_hosts_with_tls_a_password_and_a_backup_and_la
         "Its 3 hosts accept TLS and the password.\nThe last backup is /var/backups/keyval/keyval-",
         "NOAUTH",
         "Its 4 hosts accept",
+        "a: it presents another certificate",
         "password has other contents",
     ] {
         assert!(output.contains(expected), "{expected} is missing from:\n{output}");
@@ -72,5 +73,51 @@ fn the_users_of_a_redis_server_work_in_the_prepared_mesh() {
         printf 'PING\r\nAUTH shop pw\r\nSET shop:1 x\r\nSET other x\r\nFLUSHALL\r\nQUIT\r\n' |
             openssl s_client -quiet -connect c:6234 -CAfile "$KEYVAL__TLS__CA" | cut -d ' ' -f 1 | tr -d '\r' | xargs"#;
     let Some(output) = at_the_desk(script) else { return };
+    assert!(output.contains("accept TLS and its users; the default user is off"), "{output}");
     assert!(output.contains("-NOAUTH +OK +OK -NOPERM -NOPERM +OK"), "{output}");
+}
+
+#[test]
+fn the_printed_commands_replace_a_dead_host_remove_another_and_reinstall_a_lost_mesh() {
+    let [replace, remove, commands] =
+        ["--replace", "--remove", "--commands"].map(|action| from_the_manual(&format!("keyval init mesh {action}")));
+    let script = format!(
+        r#"printf 'user default on >own ~* &* +@all\n' > users.acl
+        keyval init mesh --hosts a,b,c --acl users.acl --backup /var/mounted/backups --set tls.require_client_cert=true \
+            --set placement.spread=never > commands
+        . ./commands
+        ssh a 'cat /etc/systemd/system/keyval.service.d/*'
+        echo '{{"key": "color", "value": "blue"}}' | keyval ctl import -
+
+        destroy a
+        keyval ctl nodes
+        {replace} | bash
+        keyval ctl export - | grep color
+        {remove} | bash
+        keyval ctl export - | grep color
+        keyval ctl --json nodes | grep -o '"name": *"[a-z]*"' | cut -d '"' -f 4 | sort | xargs echo roster:
+
+        destroy b c d
+        {commands} > commands
+        . ./commands
+        keyval ctl status"#
+    );
+    let Some(output) = at_the_desk(&script) else { return };
+    for expected in [
+        "ReadWritePaths=\"-/var/mounted/backups\"",
+        "Its 3 hosts accept TLS and the password.",
+        "Without data, because placement.spread is never: ",
+        "a has left the mesh.",
+        "roster: b d\n",
+    ] {
+        assert!(output.contains(expected), "{expected} is missing from:\n{output}");
+    }
+    assert_eq!(output.matches("Its 2 hosts accept").count(), 2, "{output}");
+}
+
+#[test]
+fn one_host_under_two_names_is_refused() {
+    let script = "if keyval init mesh --hosts a,b,10.78.0.1 2>&1; then exit 1; fi";
+    let Some(output) = at_the_desk(script) else { return };
+    assert!(output.contains("a and 10.78.0.1 are the same host"), "{output}");
 }

@@ -37,6 +37,32 @@ pub(crate) fn is_socket_path(address: &str) -> bool {
     ["/", "./", "../"].iter().any(|start| address.starts_with(start))
 }
 
+/// The entries of a list of addresses or URLs. The scheme and login of a URL also apply to the bare addresses after it.
+pub(crate) fn split_list(text: &str) -> Vec<String> {
+    let text = text.trim();
+    if !matches!(split_socket(text), Ok(None)) {
+        return vec![text.to_owned()];
+    }
+    let mut entries = Vec::new();
+    let mut rest = text;
+    while !rest.is_empty() {
+        let has_scheme = |after: &str| after.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme.trim()));
+        let end = rest.match_indices(',').map(|(at, _)| at).find(|at| has_scheme(&rest[at + 1..]));
+        let url = rest[..end.unwrap_or(rest.len())].trim();
+        rest = end.map_or("", |end| &rest[end + 1..]);
+        // A password may contain commas.
+        let hosts_start = url.rfind('@').map(|at| at + 1).or(url.find("://").map(|at| at + 3)).unwrap_or(0);
+        let (prefix, hosts) = url.split_at(hosts_start);
+        let hosts = hosts.split(',').map(str::trim).filter(|host| !host.is_empty());
+        entries.extend(hosts.map(|host| format!("{prefix}{host}")));
+    }
+    if entries.is_empty() { vec![text.to_owned()] } else { entries }
+}
+
+fn is_scheme(text: &str) -> bool {
+    ["redis", "rediss", "valkey", "valkeys"].iter().any(|scheme| text.eq_ignore_ascii_case(scheme))
+}
+
 /// The node that `--at` names.
 #[derive(PartialEq, Eq)]
 pub struct Endpoint {
@@ -130,6 +156,20 @@ fn password_in(credentials: &str) -> Result<Option<String>, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_entries_of_a_list_share_the_scheme_and_login_before_them() {
+        for (text, entries) in [
+            ("a", "a"),
+            (" a:1, [::1]:2 ,\r", "a:1 [::1]:2"),
+            ("rediss://u:p,w@a,b:2/0", "rediss://u:p,w@a rediss://u:p,w@b:2/0"),
+            ("redis://:x@a, REDISS://:y@b,c", "redis://:x@a REDISS://:y@b REDISS://:y@c"),
+            ("/run/a,b.sock", "/run/a,b.sock"),
+            (",", ","),
+        ] {
+            assert_eq!(split_list(text).join(" "), entries);
+        }
+    }
 
     #[test]
     fn addresses_and_urls_name_a_host_a_port_and_a_password() {

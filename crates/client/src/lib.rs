@@ -3,6 +3,7 @@
 //! [`Client`] is one connection to one node. [`SlotMap`] makes a set of such connections cluster-aware.
 
 mod address;
+mod choice;
 mod connection;
 mod deprecated;
 mod secret;

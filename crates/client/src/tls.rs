@@ -6,6 +6,8 @@ use std::sync::{PoisonError, RwLock};
 use clap::Args;
 use keyval_tls::{Connector, ConnectorOptions};
 
+use crate::address::split_list;
+use crate::choice::first_to_answer;
 use crate::secret::variable;
 use crate::{Endpoint, password_or_file};
 
@@ -41,13 +43,22 @@ pub struct TlsArguments {
 
 impl TlsArguments {
     /// Parses `--at`, and turns TLS on or off for this process. The scheme of a URL overrides the certificate flags.
+    /// Of a list of nodes, it returns the first that answers.
     ///
     /// # Errors
     /// When the address is invalid, or a file cannot be used.
     pub fn connect_to(&self, at: &str, password: Option<&str>) -> Result<Endpoint, String> {
-        let endpoint = Endpoint::parse(at, password_or_file(password)?.as_deref())?;
-        let host = endpoint.address.rsplit_once(':').map(|(host, _)| host);
-        self.install(self.tls || endpoint.tls.unwrap_or(self.has_files()), host)?;
+        let password = password_or_file(password)?;
+        let mut candidates = Vec::new();
+        for entry in split_list(at) {
+            let endpoint = Endpoint::parse(&entry, password.as_deref())?;
+            let host = endpoint.address.rsplit_once(':').map(|(host, _)| host);
+            let connector = self.connector(self.tls || endpoint.tls.unwrap_or(self.has_files()), host)?;
+            candidates.push((endpoint, connector));
+        }
+        let chosen = first_to_answer(&candidates);
+        let (endpoint, connector) = candidates.swap_remove(chosen);
+        *CONNECTOR.write().unwrap_or_else(PoisonError::into_inner) = connector;
         Ok(endpoint)
     }
 
@@ -56,7 +67,9 @@ impl TlsArguments {
     /// # Errors
     /// When a file cannot be used.
     pub fn connect_locally(&self) -> Result<(), String> {
-        self.install(self.tls || self.has_files(), None)
+        *CONNECTOR.write().unwrap_or_else(PoisonError::into_inner) =
+            self.connector(self.tls || self.has_files(), None)?;
+        Ok(())
     }
 
     /// The settings that give these files to a node that the tool starts.
@@ -88,12 +101,10 @@ impl TlsArguments {
         path(&self.tls_ca).or(path(&self.tls_cert)).is_some()
     }
 
-    fn install(&self, is_on: bool, host: Option<&str>) -> Result<(), String> {
+    fn connector(&self, is_on: bool, host: Option<&str>) -> Result<Option<Connector>, String> {
         let (ca, cert, key) = (path(&self.tls_ca), path(&self.tls_cert), path(&self.tls_key));
         let options = ConnectorOptions { ca, cert, key, name: self.tls_name.as_deref().or(host) };
-        let connector = is_on.then(|| Connector::new(options)).transpose().map_err(|error| error.to_string())?;
-        *CONNECTOR.write().unwrap_or_else(PoisonError::into_inner) = connector;
-        Ok(())
+        is_on.then(|| Connector::new(options)).transpose().map_err(|error| error.to_string())
     }
 }
 

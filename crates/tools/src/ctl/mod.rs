@@ -62,6 +62,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub struct Arguments {
     /// Client address of any node, a Unix socket's path, or a redis://, rediss:// or unix:// URL. The port defaults to 6234.
+    /// Of several addresses, separated by commas, the first that answers is used.
     #[arg(
         long,
         value_name = "HOST:PORT",

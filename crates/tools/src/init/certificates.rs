@@ -107,6 +107,17 @@ impl Authority {
         Ok(parameters.signed_by(&key, &issuer).map_err(failed)?.pem())
     }
 
+    /// A certificate in PEM format with which the tools connect.
+    pub fn issue_to_client(&self, key: &str) -> Result<String, String> {
+        let key = KeyPair::from_pem(key).map_err(|error| format!("cannot use the client's key: {error}"))?;
+        let mut parameters = parameters("keyval tools", HOST_DAYS);
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        parameters.use_authority_key_identifier_extension = true;
+        Ok(parameters.signed_by(&key, &Issuer::new(Self::parameters(), &self.key)).map_err(failed)?.pem())
+    }
+
     fn parameters() -> CertificateParams {
         let mut parameters = parameters(AUTHORITY_NAME, AUTHORITY_DAYS);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -25,8 +25,14 @@ pub(super) mod file {
     pub const KEY: &str = "node.key";
     pub const USERS: &str = "acl/users.acl";
     pub const INSTALLER: &str = "install.sh";
+    pub const WRITABLE_PATHS: &str = "writable-paths";
+    pub const CLIENT_CERTIFICATE: &str = "client.crt";
+    pub const CLIENT_KEY: &str = "client.key";
+    /// Has the folders of the hosts that were replaced or removed.
+    pub const REMOVED: &str = ".removed";
 
-    pub const AT_TOP: [&str; 5] = [PASSWORD, ADMINISTRATOR_PASSWORD, SECRET, CA, CA_KEY];
+    pub const AT_TOP: [&str; 7] =
+        [PASSWORD, ADMINISTRATOR_PASSWORD, SECRET, CA, CA_KEY, CLIENT_CERTIFICATE, CLIENT_KEY];
 }
 
 pub(super) struct Directory {
@@ -74,6 +80,35 @@ impl Directory {
         }
         hosts.sort();
         Ok(hosts)
+    }
+
+    /// The other hosts. Fails unless this one has a folder.
+    pub fn hosts_except(&self, host: &Host) -> Result<Vec<Host>, String> {
+        let mut hosts = self.hosts()?;
+        let place = hosts.iter().position(|it| it == host).ok_or_else(|| format!("{self} has no folder for {host}"))?;
+        hosts.remove(place);
+        Ok(hosts)
+    }
+
+    /// Moves a host's folder to [`file::REMOVED`], in place of an earlier one.
+    pub fn set_aside(&self, host: &Host) -> Result<(), String> {
+        create_private(&self.path(file::REMOVED))?;
+        let aside = self.path(file::REMOVED).join(host.to_string());
+        if aside.exists() {
+            fs::remove_dir_all(&aside).map_err(|error| failed("remove", &aside, &error))?;
+        }
+        fs::rename(self.path(host.to_string()), &aside).map_err(|error| failed("write", &aside, &error))
+    }
+
+    /// The hosts that were replaced or removed, and not added again.
+    pub fn former_hosts(&self) -> Vec<Host> {
+        let removed = Self { root: self.path(file::REMOVED) }.hosts().unwrap_or_default();
+        removed.into_iter().filter(|host| !self.has(host.file(file::SETTINGS))).collect()
+    }
+
+    /// The address of a host's client port.
+    pub fn address_of(&self, host: &Host) -> Result<String, String> {
+        Ok(host.with_port(self.settings_of(host)?.client.listen.port()))
     }
 
     /// The host's settings, without this process's environment.

@@ -1,6 +1,6 @@
 //! The hosts on the command line, and their further names.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -58,6 +58,17 @@ impl Host {
         name.trim_matches(['-', '.', '_']).to_owned()
     }
 
+    /// Whether the host is the one of an announced address.
+    pub fn has_address(&self, address: &str) -> bool {
+        address.rsplit_once(':').and_then(|(host, _)| host.parse::<Self>().ok()).as_ref() == Some(self)
+    }
+
+    /// Whether the name means whichever machine uses it.
+    fn is_loopback(&self) -> bool {
+        let is_localhost = self.0 == "localhost" || self.0.ends_with(".localhost");
+        is_localhost || self.0.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    }
+
     /// What the host's certificate must cover: its name, the addresses of that name, and its aliases.
     pub fn names(&self, aliases: &[Alias]) -> Vec<String> {
         let mut names = vec![self.0.clone()];
@@ -89,6 +100,42 @@ impl FromStr for Alias {
             None => Ok(Self { host: None, name: text.parse()? }),
         }
     }
+}
+
+/// A host, and the one that takes its place.
+#[derive(Clone, Debug)]
+pub(super) struct Replacement {
+    pub old: Host,
+    pub new: Host,
+}
+
+impl FromStr for Replacement {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (old, new) = text.split_once('=').unwrap_or((text, text));
+        Ok(Self { old: old.parse()?, new: new.parse()? })
+    }
+}
+
+/// Checks that the members of a mesh are different machines that can reach each other by these names.
+pub(super) fn check_distinct(members: &[Host]) -> Result<(), String> {
+    if let Some(local) = members.iter().find(|host| host.is_loopback()).filter(|_| members.len() > 1) {
+        return Err(format!(
+            "the other hosts cannot reach {local}; name it as they do, or use `keyval local` for a mesh on one machine"
+        ));
+    }
+    let mut owners = BTreeMap::new();
+    for host in members {
+        let addresses = (host.0.as_str(), 0).to_socket_addrs().into_iter().flatten().map(|address| address.ip());
+        // Debian maps a machine's own name to a loopback address.
+        for address in addresses.filter(|address| !address.is_loopback()) {
+            if let Some(other) = owners.insert(address, host).filter(|other| *other != host) {
+                return Err(format!("{other} and {host} are the same host, with the address {address}"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the hosts differ, and that the zones and aliases are theirs.

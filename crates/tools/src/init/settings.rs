@@ -98,26 +98,39 @@ pub(super) struct Place<'a> {
 
 /// Fits the settings of the mesh, or of another host, to a host. Comments and all other values stay as they are.
 pub(super) fn for_host(template: &str, place: &Place<'_>) -> Result<String, String> {
-    let table = DeTable::parse(template).map_err(|error| format!("the settings are not TOML: {}", error.message()))?;
-    let table = table.get_ref();
-    let written_port = find(table, "peer.listen").and_then(|value| value.get_ref().as_str()).and_then(port_of);
-    let peer_port = written_port.unwrap_or(Settings::default().peer.listen.port());
-    let members: Vec<String> = place.members.iter().map(|member| quote(&member.with_port(peer_port))).collect();
-    let mut values = vec![
-        ("node.name", quote(&place.host.node_name())),
-        ("node.zone", quote(place.zone.trim())),
-        ("mesh.join", format!("[{}]", members.join(", "))),
-        ("mesh.found", place.is_founder.to_string()),
-    ];
+    let mut values = vec![("node.name", quote(&place.host.node_name())), ("node.zone", quote(place.zone.trim()))];
     values.extend(ANNOUNCED.map(|key| (key, quote(&place.host.to_string()))));
+    with_members(&with_values(template, values)?, place.members, place.is_founder)
+}
 
+/// Replaces `mesh.join` and `mesh.found`.
+pub(super) fn with_members(settings: &str, members: &[Host], is_founder: bool) -> Result<String, String> {
+    let table = parse(settings)?;
+    let written_port = find(&table, "peer.listen").and_then(|value| value.get_ref().as_str()).and_then(port_of);
+    let peer_port = written_port.unwrap_or(Settings::default().peer.listen.port());
+    let members: Vec<String> = members.iter().map(|member| quote(&member.with_port(peer_port))).collect();
+    with_values(
+        settings,
+        vec![("mesh.join", format!("[{}]", members.join(", "))), ("mesh.found", is_founder.to_string())],
+    )
+}
+
+fn parse(settings: &str) -> Result<DeTable<'_>, String> {
+    DeTable::parse(settings)
+        .map(Spanned::into_inner)
+        .map_err(|error| format!("the settings are not TOML: {}", error.message()))
+}
+
+/// Replaces the values of some keys, which are given as TOML.
+fn with_values(template: &str, values: Vec<(&str, String)>) -> Result<String, String> {
+    let table = &parse(template)?;
     let mut edits: Vec<(Range<usize>, String)> = Vec::new();
     for (key, value) in values {
         match find(table, key) {
             Some(written) => edits.push((written.span(), value)),
-            // Without these, a node would found a mesh of its own, or lack its zone.
-            None if key == "mesh.join" || (key == "node.zone" && !place.zone.is_empty()) => {
-                return Err(format!("the first host's {} must have a line for {key}", file::SETTINGS));
+            // Without these, a node would found a mesh of its own, none would, or a node would lack its zone.
+            None if key == "mesh.join" || value == "true" || (key == "node.zone" && value != quote("")) => {
+                return Err(format!("a host's {} must have a line for {key}", file::SETTINGS));
             }
             None => {}
         }

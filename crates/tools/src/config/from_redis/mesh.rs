@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use keyval_acl::User;
+use keyval_acl::{DEFAULT_USER, PasswordHash, User};
 use keyval_dispatch::acl::find_name;
 
 use super::access::read_users;
@@ -88,6 +88,14 @@ impl Conversion {
             self.report.review_of(subject, "Had no password, and now has the one in the file `password`.");
             let rule = format!(">{}", self.report.value("client.password").expect("set above"));
             *user = user.with_rules(&[rule.as_bytes()], &find_name).map_err(|error| error.to_string())?;
+        }
+        let password = self.report.value("client.password").expect("set above").to_owned();
+        let lacks_password =
+            |user: &&mut User| user.is_enabled() && !user.accepts(&PasswordHash::of(password.as_bytes()));
+        if let Some(user) = users.get_mut(DEFAULT_USER).filter(lacks_password) {
+            self.report.review_of("user default".to_owned(), "Also accepts the password in the file `password`.");
+            *user =
+                user.with_rules(&[format!(">{password}").as_bytes()], &find_name).map_err(|error| error.to_string())?;
         }
         if users.contains_key(ADMINISTRATOR.as_bytes()) {
             return Err(format!("the user {ADMINISTRATOR} is reserved for keyval's tools; rename it"));
