@@ -1,7 +1,6 @@
 //! Shares this machine's cores and ports among the tests that run at the same time.
 
-use std::collections::BTreeSet;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::sync::{Condvar, Mutex, PoisonError};
 
 /// Port blocks lie below the ephemeral ports, which outgoing connections could take.
@@ -18,8 +17,8 @@ const MAX_TESTS: usize = 8;
 static RUNNING_TESTS: Mutex<usize> = Mutex::new(0);
 static TEST_ENDED: Condvar = Condvar::new();
 
-/// The blocks in use, and the last one that was handed out.
-static PORT_BLOCKS: Mutex<(BTreeSet<u16>, u16)> = Mutex::new((BTreeSet::new(), 0));
+/// The last block that was handed out.
+static LAST_BLOCK: Mutex<u16> = Mutex::new(0);
 
 /// Waits until this test may run beside those that are running. It keeps its place until it ends.
 pub fn wait_for_room() {
@@ -52,6 +51,8 @@ impl Drop for Slot {
 pub struct Ports {
     /// The client port of the first node.
     pub first: u16,
+    /// The UDP port of the same number. It reserves the block against tests in other processes too.
+    _lock: UdpSocket,
 }
 
 impl Ports {
@@ -62,18 +63,16 @@ impl Ports {
                 PORT_OFFSETS.into_iter().flat_map(|offset| first + offset..first + offset + NODES_PER_BLOCK);
             ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
         };
-        let (in_use, last) = &mut *PORT_BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
-        let first_port = |block: u16| FIRST_PORT + block * NODES_PER_BLOCK;
-        let mut blocks = (1..=BLOCKS).map(|step| (*last + step) % BLOCKS);
-        let block = blocks.find(|block| !in_use.contains(&first_port(*block)) && is_free(first_port(*block)));
-        *last = block.expect("a free block of ports");
-        in_use.insert(first_port(*last));
-        Self { first: first_port(*last) }
-    }
-}
-
-impl Drop for Ports {
-    fn drop(&mut self) {
-        PORT_BLOCKS.lock().unwrap_or_else(PoisonError::into_inner).0.remove(&self.first);
+        let mut last = LAST_BLOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        for _ in 0..BLOCKS {
+            *last = (*last + 1) % BLOCKS;
+            let first = FIRST_PORT + *last * NODES_PER_BLOCK;
+            if let Ok(lock) = UdpSocket::bind(("127.0.0.1", first))
+                && is_free(first)
+            {
+                return Self { first, _lock: lock };
+            }
+        }
+        panic!("no block of ports is free");
     }
 }
