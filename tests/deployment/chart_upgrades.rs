@@ -81,8 +81,8 @@ impl<'a> Release<'a> {
         Manifest(parse_yaml(text(&upgraded["manifest"])))
     }
 
-    /// Asserts that an upgrade changes only the image, the way in which pod 0 finds the others, and
-    /// the way in which pods stop.
+    /// Asserts that an upgrade changes only the image, the replica port, the way in which pod 0 finds
+    /// the others, and the way in which pods stop.
     #[track_caller]
     fn assert_unchanged_by_upgrades(&self) {
         let expected = match self.version {
@@ -122,6 +122,7 @@ fn with_planned_stops(released: &Manifest) -> Manifest {
 fn lasting_parts(manifest: &Manifest) -> Vec<Value> {
     let mut objects = manifest.0.clone();
     objects.retain(|object| object["metadata"]["name"] != "keyval-join");
+    objects.iter_mut().for_each(remove_replica_port);
     for stateful_set in objects.iter_mut().filter(|object| object["kind"] == "StatefulSet") {
         let container = &mut stateful_set["spec"]["template"]["spec"]["containers"][0];
         container["image"].take();
@@ -133,6 +134,19 @@ fn lasting_parts(manifest: &Manifest) -> Vec<Value> {
         });
     }
     objects
+}
+
+/// An upgrade opens the replica port wherever the cluster port is open, and nowhere else.
+fn remove_replica_port(value: &mut Value) {
+    let is_port = |entry: &Value, port: u16| entry["port"] == port || entry["containerPort"] == port;
+    match value {
+        Value::Array(ports) if ports.iter().any(|entry| is_port(entry, 7234)) => {
+            ports.retain(|entry| !is_port(entry, 9234))
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_replica_port),
+        Value::Object(fields) => fields.values_mut().for_each(remove_replica_port),
+        _ => {}
+    }
 }
 
 /// The paths, such as `/zone/from`, that `defaults` has and none of the `sources` has.
