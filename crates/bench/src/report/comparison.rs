@@ -5,7 +5,7 @@ use super::{Chart, NOT_MEASURED, Section, newest_with};
 use crate::plot::Group;
 use crate::results::{Case, Figures, Ratios, Results, Spread};
 use crate::setups::{GET_AND_SET, WAITING};
-use crate::{cluster_port, cross_range, data_types, headline, queues};
+use crate::{breadth, cluster_port, cross_range, data_types, headline, queues};
 
 /// The servers in the order of the columns.
 pub(super) const SERVERS: [&str; 4] = ["keyval", REFERENCE, WAITING, "redis"];
@@ -210,6 +210,12 @@ pub(super) fn shortfalls(runs: &[Results], servers: &[&str]) -> String {
     }
     if let Some(results) = newest_with(runs, queues::PART) {
         topics.push(("A job of a queue, time".into(), rows_of(results, queues::PART, Measure::Seconds)));
+        topics.push(("A job of a queue, CPU".into(), rows_of(results, queues::PART, Measure::Cpu)));
+    }
+    for (part, mesh) in [(breadth::PART, "packed"), (breadth::GROWN_PART, "grown to six nodes")] {
+        if let Some(results) = newest_with(runs, part) {
+            topics.push((format!("Everyday work, {mesh}, CPU"), rows_of(results, part, Measure::Cpu)));
+        }
     }
     if let Some(results) = newest_with(runs, cross_range::PART) {
         topics.push(("Across ranges, CPU".into(), rows_of(results, cross_range::PART, Measure::Cpu)));
