@@ -7,6 +7,9 @@ use keyval_messages::node::report::{
     Offender, PlannedStop, Receipt, Report, Symptom, Worst,
 };
 use keyval_messages::node::traces::{GetSlowest, Phase, TraceCommand, TraceRequest};
+use keyval_messages::node::usage::{
+    GetPrefixes, KeyTotals, Load, NodePrefixes, Prefix, PrefixSample, Traffic, UsageRequest,
+};
 use keyval_messages::node::{LogEntry, MeshOrder, Proposal, ServiceRequest, ServiceResponse};
 use keyval_messages::ownership::Command;
 use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
@@ -154,5 +157,23 @@ fn reports_of_ports_and_the_figures_of_info_keep_their_bytes() {
             ServiceRequest::Figures(GetFigures { with_commands: true, resets: false }),
         ))
         .cbor(case("ServiceResponse::Figures", ServiceResponse::Figures(figures)))
+        .finish();
+}
+
+#[test]
+fn the_reports_of_prefixes_and_traffic_keep_their_bytes() {
+    let totals = KeyTotals { keys: 1, bytes: 2, persistent_keys: 3, persistent_bytes: 4 };
+    let prefixes = vec![Prefix { database: 5, pattern: "a:*".into(), totals }];
+    let earlier = Some(PrefixSample { at_ms: 6, prefixes: prefixes.clone() });
+    let prefixes = NodePrefixes { prefixes, ranges: 7, scanning: true, earlier };
+    let clients = vec![Load { name: "crawler".into(), commands: 1, total_us: None }];
+    let commands = vec![Load { name: "get".into(), commands: 2, total_us: Some(3) }];
+    let traffic = Traffic { duration_ms: 4, total: 5, clients, commands, missing: Vec::new() };
+    let scan = UsageRequest::Prefixes(GetPrefixes { rescan: true });
+    Golden::open("usage.txt")
+        .cbor(case("ServiceRequest::Usage/Prefixes", ServiceRequest::Usage(scan)))
+        .cbor(case("ServiceRequest::Usage/Traffic", ServiceRequest::Usage(UsageRequest::Traffic)))
+        .cbor(case("ServiceResponse::Prefixes", ServiceResponse::Prefixes(prefixes)))
+        .cbor(case("ServiceResponse::Traffic", ServiceResponse::Traffic(traffic)))
         .finish();
 }

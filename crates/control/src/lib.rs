@@ -32,6 +32,7 @@ pub mod operations;
 pub mod ownership;
 pub mod placement;
 pub mod poor_links;
+pub mod prefixes;
 pub mod preview;
 pub mod redis_version;
 pub mod service;

@@ -208,6 +208,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const STEADY_ENDPOINTS: Self = Self::SLOW_DISKS;
 
+    /// Part of level 13: nodes ask each other for the prefixes of their keys and the traffic of their clients.
+    #[doc(hidden)]
+    pub const USAGE_REPORTS: Self = Self::SLOW_DISKS;
+
     /// Lets nodes report how long their disks take to sync, and lets a full copy bypass a slow replica.
     #[doc(hidden)]
     pub const SLOW_DISKS: Self = Self(13);

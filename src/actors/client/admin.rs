@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::archive::reader;
 use crate::actors::client::{group_orders, setting_orders, shard_log};
-use crate::actors::control::{groups, reports};
+use crate::actors::control::{groups, reports, usage};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::backups;
@@ -66,6 +66,14 @@ pub fn mesh(node: &Arc<Node>, user: &User, arguments: &[Bytes]) -> Answer {
                 _ => Answer::Now(errors::syntax()),
             }
         }
+        b"PREFIXES" => match mesh::count_and_rescan(&arguments[2..]) {
+            Ok((count, rescan)) => Answer::Later(Box::pin(usage::prefixes(node.clone(), user.clone(), count, rescan))),
+            Err(error) => Answer::Now(error),
+        },
+        b"LOAD" => match mesh::report_count(&arguments[2..]) {
+            Ok(count) => Answer::Later(Box::pin(usage::load(node.clone(), count))),
+            Err(error) => Answer::Now(error),
+        },
         b"INCIDENTS" if !may_read_slow_log(user) => match answer(node, arguments) {
             Answer::Now(reply) => Answer::Now(mesh::without_worst(reply)),
             Answer::Later(_) => unreachable!("incidents are listed from local state"),

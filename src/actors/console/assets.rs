@@ -56,6 +56,7 @@ pub const ALL: &[Asset] = assets![
     "views/range-styles.js",
     "views/ranges.js",
     "views/search.js",
+    "views/usage.js",
 ];
 
 impl Asset {

@@ -18,3 +18,4 @@ pub mod secret_rotation;
 pub mod tasks;
 pub mod timeseries;
 pub mod transfer_notices;
+pub mod usage;

@@ -16,29 +16,35 @@ use keyval_types::NodeId;
 use crate::actors::state::activity;
 use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::node::Node;
-use crate::actors::store::large_keys;
+use crate::actors::store::key_scan;
 
 /// How long to wait for another node's report, in case that node is frozen or unreachable.
-const TIMEOUT: Duration = Duration::from_millis(900);
+pub(super) const TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The most bytes of command arguments in one slow log report. The report shares a connection with heartbeats, and must not delay them.
 const MAX_SLOW_LOG_BYTES: usize = 256 << 10;
 
 /// Requests a report from all nodes on the roster at once, and combines them into one reply. Without a roster, only this node reports.
 pub async fn collect(node: Arc<Node>, request: ReportRequest) -> Reply {
-    let results = ask_all(&node, |target| report_of(node.clone(), target, request)).await;
+    // An entry can only be folded if the one that it has waited for is known, however far down that is.
+    let asked = match request {
+        ReportRequest::SlowCommands { .. } => ReportRequest::SlowCommands { count: MAX_REPORT_ENTRIES },
+        other => other,
+    };
+    let results = ask_all(&node, |target| report_of(node.clone(), target, asked)).await;
     mesh::reports_reply(request, results)
 }
 
 /// Like [`collect`], for the slowest commands of the last day.
 pub async fn collect_slowest(node: Arc<Node>, count: u16) -> Reply {
-    let results = ask_all(&node, |target| slowest_of(node.clone(), target, count)).await;
+    let results = ask_all(&node, |target| slowest_of(node.clone(), target, MAX_REPORT_ENTRIES)).await;
     mesh::reports_reply(ReportRequest::SlowCommands { count }, results)
 }
 
-async fn ask_all<F>(node: &Node, ask: impl Fn(NodeId) -> F) -> Vec<(NodeName, Result<String, String>)>
+/// Runs `ask` for all nodes on the roster at once, or for this node alone if there is none.
+pub(super) async fn ask_all<T: 'static, F>(node: &Node, ask: impl Fn(NodeId) -> F) -> Vec<(NodeName, Result<T, String>)>
 where
-    F: Future<Output = Result<String, String>> + 'static,
+    F: Future<Output = Result<T, String>> + 'static,
 {
     let members = match node.published() {
         Some(published) => published.dictionary.roster.values().map(|member| member.node.clone()).collect(),
@@ -63,7 +69,8 @@ async fn slowest_of(node: Arc<Node>, target: NodeId, count: u16) -> Result<Strin
 /// This node's slowest commands of the last day, in JSON.
 pub fn own_slowest(node: &Node, count: u16) -> String {
     let count = usize::from(count.min(MAX_REPORT_ENTRIES));
-    let entries = lock(&node.activity.traces.slowest).entries().iter().take(count).cloned().collect();
+    let mut entries: Vec<_> = lock(&node.activity.traces.slowest).entries().iter().take(count).cloned().collect();
+    entries.iter_mut().for_each(|entry| node.activity.logs.add_waiters(entry));
     serde_json::to_string(&within_limit(entries)).expect("plain data always has an encoding")
 }
 
@@ -88,7 +95,8 @@ async fn own_report(node: &Arc<Node>, request: ReportRequest) -> String {
             serde_json::to_string(&within_limit(activity::slow_commands(node, limited(count))))
         }
         ReportRequest::Keys { count, rescan } => {
-            let (large, scanning) = large_keys::largest(node, limited(count), rescan).await;
+            let (findings, scanning) = key_scan::findings(node, rescan).await;
+            let large = findings.large.iter().take(limited(count)).cloned().collect();
             serde_json::to_string(&KeyReport { hot: activity::hot_keys(node, limited(count)), large, scanning })
         }
     };

@@ -7,28 +7,35 @@ mod counters;
 mod executions;
 mod hot_keys;
 mod logs;
+mod prefix_history;
 mod samples;
 mod traces;
+mod traffic;
 mod transactions;
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
 
 use keyval_dispatch::keyspace_census::KeyCounts;
 use keyval_dispatch::statistics::{CommandId, CommandStats, Config, Histogram, LogEntry, LogKind};
 use keyval_messages::activity::{Activity, HotKey, KeyName, LatencyBucket, RangeActivity, SlowCommand, escape};
 use keyval_messages::node::traces::TracedCommand;
+use keyval_messages::node::usage::{Traffic, UsageRequest};
+use tokio::sync::mpsc::Sender;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::info;
+use crate::actors::state::messages::Caller;
 use crate::actors::state::node::Node;
 
 pub use counters::WorkerActivity;
 pub use executions::Executions;
 pub use logs::Logs;
+pub use prefix_history::{PREFIX_SAMPLE_INTERVAL, PrefixHistory};
 pub use samples::{SLOW_NS, Samples};
 pub use traces::{Traces, Untraced};
+use traffic::RecentTraffic;
 pub use transactions::TransactionCounters;
 
 pub struct NodeActivity {
@@ -45,6 +52,10 @@ pub struct NodeActivity {
     pub key_counts: Mutex<KeyCounts>,
     /// The highest memory use of all stores together that was sampled, in bytes.
     pub peak_bytes: AtomicU64,
+    pub prefix_history: Mutex<PrefixHistory>,
+    traffic: Mutex<RecentTraffic>,
+    /// The requests of other nodes, once a task serves them.
+    pub usage_requests: OnceLock<Sender<(Caller, UsageRequest)>>,
 }
 
 impl NodeActivity {
@@ -59,6 +70,9 @@ impl NodeActivity {
             acl_denials: Mutex::default(),
             key_counts: Mutex::default(),
             peak_bytes: AtomicU64::new(0),
+            prefix_history: Mutex::default(),
+            traffic: Mutex::default(),
+            usage_requests: OnceLock::new(),
         }
     }
 
@@ -116,9 +130,10 @@ pub fn command_stats(node: &Node) -> BTreeMap<&'static str, CommandStats> {
 
 /// The newest entries of the slow log, newest first.
 pub fn slow_commands(node: &Node, count: usize) -> Vec<TracedCommand> {
-    let describe = |(id, entry): (u64, &LogEntry)| TracedCommand {
-        command: slow_command(id, entry),
-        trace: node.activity.traces.get(id),
+    let describe = |(id, entry): (u64, &LogEntry)| {
+        let mut entry = TracedCommand::new(slow_command(id, entry), node.activity.traces.get(id));
+        node.activity.logs.add_waiters(&mut entry);
+        entry
     };
     node.activity.logs.command_log(LogKind::Slow).entries().take(count).map(describe).collect()
 }
@@ -149,8 +164,25 @@ pub fn hot_keys(node: &Node, count: usize) -> Vec<HotKey> {
     keys.into_iter().take(count).map(describe).collect()
 }
 
+/// The commands of this node's clients in the last minute.
+pub fn traffic(node: &Node) -> Traffic {
+    let mut traffic = lock(&node.activity.traffic);
+    count_traffic(node, &mut traffic);
+    traffic.report(node.now().instant)
+}
+
+fn count_traffic(node: &Node, traffic: &mut RecentTraffic) {
+    let commands = command_stats(node).into_iter().map(|(name, stats)| (name, (stats.calls, stats.total_ns)));
+    traffic.add(node.now().instant, node.clients.take_commands_by_sender(), commands.collect());
+}
+
 /// Samples the traffic rates and the peak memory use. Called at each health check.
 pub fn sample(node: &Node) {
-    node.clients.measure(node.now().instant);
+    let now = node.now().instant;
+    node.clients.measure(now);
+    let mut traffic = lock(&node.activity.traffic);
+    if traffic.is_due(now) {
+        count_traffic(node, &mut traffic);
+    }
     node.activity.peak_bytes.fetch_max(node.sum(|stats| &stats.bytes), Ordering::Relaxed);
 }

@@ -11,6 +11,8 @@ pub struct ClientMeter {
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
     commands: AtomicU64,
+    /// How many of `commands` have been taken. Any thread writes it.
+    taken_commands: AtomicU64,
     input: AtomicUsize,
     arguments: AtomicUsize,
     transaction: AtomicUsize,
@@ -55,6 +57,12 @@ impl ClientMeter {
 
     pub fn commands(&self) -> u64 {
         self.commands.load(Relaxed)
+    }
+
+    /// The commands since the last call.
+    pub fn take_commands(&self) -> u64 {
+        let commands = self.commands();
+        commands.saturating_sub(self.taken_commands.fetch_max(commands, Relaxed))
     }
 
     pub fn input_bytes(&self) -> usize {

@@ -30,6 +30,10 @@ use crate::actors::state::pushes::PushQueue;
 /// Bounds the error statistics, because a script can make up error codes. Further codes count as `ERR`.
 const MAX_ERROR_CODES: usize = 128;
 
+/// Once this many senders are counted, further clients count under their hosts, or else under one name.
+const MAX_SENDERS: usize = 4096;
+const MAX_SENDER_CHARS: usize = 64;
+
 /// Where a client has connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Endpoint {
@@ -95,6 +99,8 @@ pub struct Clients {
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
+    /// The commands that [`Clients::take_commands_by_sender`] has not taken yet.
+    by_sender: Mutex<BTreeMap<String, u64>>,
     /// The time of the last traffic sample, the totals then (commands, bytes in, bytes out), and their rates per second.
     last_sample: Mutex<(Instant, [u64; 3], [u64; 3])>,
 }
@@ -223,9 +229,34 @@ impl Clients {
         let Some(client) = lock(&self.all).remove(&id) else { return };
         self.count.fetch_sub(usize::from(!client.is_internal()), Ordering::Relaxed);
         self.set_wait(&client, None);
+        self.count_by_sender(&client);
         if lock(&client.latest).0.watched_keys > 0 {
             self.watching.fetch_sub(1, Ordering::Relaxed);
         }
+    }
+
+    /// The commands since the last call, by the client's name, or its host if it has none.
+    pub fn take_commands_by_sender(&self) -> BTreeMap<String, u64> {
+        let clients: Vec<Arc<Client>> = lock(&self.all).values().cloned().collect();
+        clients.iter().for_each(|client| self.count_by_sender(client));
+        std::mem::take(&mut lock(&self.by_sender))
+    }
+
+    fn count_by_sender(&self, client: &Client) {
+        let commands = client.meter.take_commands();
+        if commands == 0 || client.is_internal() {
+            return;
+        }
+        let name: String = lock(&client.latest).0.name.chars().take(MAX_SENDER_CHARS).collect();
+        let mut senders = lock(&self.by_sender);
+        let sender = if !name.is_empty() && (senders.len() < MAX_SENDERS || senders.contains_key(&name)) {
+            name
+        } else if senders.len() < 2 * MAX_SENDERS {
+            client.socket_address.get().map_or_else(|| client.from.ip().to_string(), ToString::to_string)
+        } else {
+            "other clients".to_owned()
+        };
+        *senders.entry(sender).or_default() += commands;
     }
 
     pub fn find(&self, id: u64) -> Option<Arc<Client>> {

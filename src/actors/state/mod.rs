@@ -26,7 +26,7 @@ pub mod groups;
 pub mod health;
 pub mod inbox;
 pub mod info;
-pub mod large_keys;
+pub mod key_scans;
 pub mod large_transfers;
 pub mod long_steps;
 pub mod lost_peers;

@@ -10,6 +10,7 @@ pub mod load;
 pub mod secrets;
 pub mod timeseries;
 pub mod traces;
+pub mod usage;
 
 use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use self::load::{GetGroupsReport, GetLoad, GroupsRequest, GroupsStatus, NodeLoad
 use self::secrets::SecretProofs;
 use self::timeseries::{BlockKey, GetBlocks, GetDetails, GetDigests, PointBatch, TimeseriesRequest};
 use self::traces::{GetSlowest, Phase, TraceCommand, TraceRequest};
+use self::usage::{GetPrefixes, GetTraffic, NodePrefixes, Traffic, UsageRequest};
 use super::NodeMessage;
 use crate::monitoring::ReportRequest;
 use crate::tasks::Task;
@@ -67,6 +69,8 @@ pub enum ServiceRequest {
     Origins,
     /// Needs feature level 13.
     Figures(GetFigures),
+    /// Needs feature level 13.
+    Usage(UsageRequest),
 }
 
 /// Asks a node from which IP addresses the peers that it reaches have connected to it.
@@ -106,6 +110,10 @@ pub enum ServiceResponse {
     Origins(Vec<(NodeId, String)>),
     /// The sender's figures for `INFO`.
     Figures(NodeFigures),
+    /// The prefixes of the keys that the sender heads.
+    Prefixes(NodePrefixes),
+    /// The commands of the sender's clients in the last minute.
+    Traffic(Traffic),
 }
 
 /// A message without a response. All need feature level 9.
@@ -163,6 +171,8 @@ calls! {
     GetKeyUses => KeyUses(Vec<KeyUse>), |_| ServiceRequest::KeyUses;
     GetOrigins => Origins(Vec<(NodeId, String)>), |_| ServiceRequest::Origins;
     GetFigures => Figures(NodeFigures), ServiceRequest::Figures;
+    GetPrefixes => Prefixes(NodePrefixes), |call| ServiceRequest::Usage(UsageRequest::Prefixes(call));
+    GetTraffic => Traffic(Traffic), |_| ServiceRequest::Usage(UsageRequest::Traffic);
     TraceCommand => Phases(Vec<(Phase, u64)>), |call| ServiceRequest::Trace(TraceRequest::Command(call));
     GetSlowest => Report(String), |call| ServiceRequest::Trace(TraceRequest::Slowest(call));
     SelectClients => ClientPage(ClientPage), |call| ServiceRequest::Clients(ClientsRequest::Select(call));

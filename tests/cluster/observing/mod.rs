@@ -6,3 +6,4 @@ pub mod logs;
 pub mod monitoring;
 pub mod reports;
 pub mod statistics;
+pub mod usage;

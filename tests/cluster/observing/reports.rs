@@ -109,7 +109,7 @@ fn reports_that_show_keys_need_the_admin_category_and_a_valid_count() {
     );
     expect(&mut client, &[("ACL SETUSER viewer on >p ~* +@all -@admin", "OK"), ("AUTH viewer p", "OK")]);
     assert!(ask(&mut client, "MESH TOP").starts_with("{\"nodes\""));
-    for command in ["MESH SLOWLOG", "MESH HOTKEYS"] {
+    for command in ["MESH SLOWLOG", "MESH HOTKEYS", "MESH PREFIXES", "MESH LOAD"] {
         assert!(ask(&mut client, command).starts_with("-NOPERM"), "{command}");
     }
 }

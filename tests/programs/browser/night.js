@@ -27,6 +27,13 @@ async function inspect(page) {
   for (const name of CAUSES) await recent.getByRole("link", { name }).first().waitFor();
   await page.getByText(/Keys were flushed.*keyval restore --flushed.*for another \d/).waitFor();
   await save(page, "night");
+  await page.route("**/api/incidents*", async (route) => {
+    const json = await (await route.fetch()).json();
+    for (const incident of json.incidents) incident.state = "open";
+    await route.fulfill({ json });
+  });
+  await page.getByText("Every range is served, but an incident is open").waitFor();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
 
   await page.goto(`${url}#/hotspots?order=duration_us`);
   await page.getByText("execution").first().waitFor();

@@ -16,7 +16,9 @@ mod memory;
 mod problems;
 mod reports;
 mod settings;
+mod stalls;
 mod table;
+pub mod usage;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -55,7 +57,7 @@ pub use incidents::{recent_losses, without_worst};
 pub use memory::{lists_memory, memory_reply};
 #[doc(hidden)]
 pub use problems::problems;
-pub use reports::{MAX_REPORT_ENTRIES, reports_reply};
+pub use reports::{MAX_REPORT_ENTRIES, count_and_rescan, report_count, reports_reply};
 #[doc(hidden)]
 pub use settings::{SavedGroup, SavedRule, SettingsReport};
 pub(super) use table::COMMANDS;
@@ -208,6 +210,10 @@ const HELP: &[&str] = &[
     "    Return the newest entries of every node's slow log (default 10, at most 128 per node), or the slowest of a day.",
     "HOTKEYS [<count>] [RESCAN]",
     "    Return every node's most used and largest keys. RESCAN looks for large keys even if a recent result exists.",
+    "PREFIXES [<count>] [RESCAN]",
+    "    Return the memory and the keys of the largest key prefixes, and their growth in the last hour.",
+    "LOAD [<count>]",
+    "    Return the commands of the last minute, by client and by command.",
     "Specify a node by name or id. Replies are JSON.",
 ];
 

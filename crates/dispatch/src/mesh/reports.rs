@@ -1,10 +1,9 @@
 //! `MESH TOP`, `MESH SLOWLOG` and `MESH HOTKEYS`: their arguments, and the reply that joins the reports of all nodes.
 
 use bytes::Bytes;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Answer, json_reply, refusal, text};
+use super::{Answer, json_reply, stalls, text};
 use keyval_messages::activity::{Activity, KeyReport, NodeReport, Reports};
 use keyval_messages::client::Reply;
 use keyval_messages::monitoring::ReportRequest;
@@ -18,36 +17,48 @@ const DEFAULT_ENTRIES: u16 = 10;
 
 /// `MESH SLOWLOG [count]`
 pub(super) fn slow_commands(arguments: &[Bytes]) -> Answer {
-    with_count(arguments, |count| ReportRequest::SlowCommands { count })
+    report_count(arguments).map_or_else(Answer::Reply, |count| Answer::Collect(ReportRequest::SlowCommands { count }))
 }
 
 /// `MESH HOTKEYS [count] [RESCAN]`
 pub(super) fn keys(arguments: &[Bytes]) -> Answer {
-    let rescan = arguments.last().is_some_and(|last| last.eq_ignore_ascii_case(b"rescan"));
-    with_count(&arguments[..arguments.len() - usize::from(rescan)], |count| ReportRequest::Keys { count, rescan })
+    let collect = |(count, rescan)| Answer::Collect(ReportRequest::Keys { count, rescan });
+    count_and_rescan(arguments).map_or_else(Answer::Reply, collect)
 }
 
-fn with_count(arguments: &[Bytes], request: impl FnOnce(u16) -> ReportRequest) -> Answer {
+/// Parses `[count] [RESCAN]`.
+pub fn count_and_rescan(arguments: &[Bytes]) -> Result<(u16, bool), Reply> {
+    let rescan = arguments.last().is_some_and(|last| last.eq_ignore_ascii_case(b"rescan"));
+    Ok((report_count(&arguments[..arguments.len() - usize::from(rescan)])?, rescan))
+}
+
+/// Parses `[count]`.
+pub fn report_count(arguments: &[Bytes]) -> Result<u16, Reply> {
     match arguments {
-        [] => Answer::Collect(request(DEFAULT_ENTRIES)),
+        [] => Ok(DEFAULT_ENTRIES),
         [count] => match text(count).ok().and_then(|count| count.parse::<u64>().ok()) {
-            Some(count) => Answer::Collect(request(count.min(MAX_REPORT_ENTRIES.into()) as u16)),
-            None => refusal("ERR value is not an integer or out of range"),
+            Some(count) => Ok(count.min(MAX_REPORT_ENTRIES.into()) as u16),
+            None => Err(Reply::error("ERR value is not an integer or out of range")),
         },
-        _ => refusal("ERR syntax error"),
+        _ => Err(Reply::error("ERR syntax error")),
     }
 }
 
 /// The reply to a request, from each node's report in JSON or the reason why there is none.
 pub fn reports_reply(request: ReportRequest, results: Vec<(NodeName, Result<String, String>)>) -> Reply {
     match request {
-        ReportRequest::Activity => join::<Activity>(results),
-        ReportRequest::SlowCommands { .. } => join::<Vec<TracedCommand>>(results),
-        ReportRequest::Keys { .. } => join::<KeyReport>(results),
+        ReportRequest::Activity => json_reply(&join::<Activity>(results)),
+        ReportRequest::SlowCommands { count } => {
+            let mut logs = join::<Vec<TracedCommand>>(results);
+            stalls::fold(&mut logs);
+            logs.nodes.iter_mut().flat_map(|node| &mut node.report).for_each(|log| log.truncate(count.into()));
+            json_reply(&logs)
+        }
+        ReportRequest::Keys { .. } => json_reply(&join::<KeyReport>(results)),
     }
 }
 
-fn join<T: Serialize + DeserializeOwned>(results: Vec<(NodeName, Result<String, String>)>) -> Reply {
+fn join<T: DeserializeOwned>(results: Vec<(NodeName, Result<String, String>)>) -> Reports<T> {
     let parse = |json: String| serde_json::from_str::<T>(&json).map_err(|error| format!("unreadable report: {error}"));
     let node_report = |(NodeName { id, name }, result): (NodeName, Result<String, String>)| match result.and_then(parse)
     {
@@ -56,5 +67,5 @@ fn join<T: Serialize + DeserializeOwned>(results: Vec<(NodeName, Result<String, 
     };
     let mut nodes: Vec<_> = results.into_iter().map(node_report).collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    json_reply(&Reports { nodes })
+    Reports { nodes }
 }

@@ -61,6 +61,20 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             summary: "Returns the most used and the largest keys of every node.",
             ..REVEALING
         },
+        Spec {
+            name: "mesh|prefixes",
+            since: "0.7.0",
+            summary: "Returns the memory and the keys of the largest key prefixes that the user may read.",
+            complexity: "O(N) in the number of keys, which are scanned in the background",
+            ..ORDER
+        },
+        Spec {
+            name: "mesh|load",
+            since: "0.7.0",
+            summary: "Returns the commands of the last minute, by client and by command.",
+            complexity: "O(N) in the number of clients",
+            ..ORDER
+        },
         Spec { name: "mesh|stepdown", summary: "Transfers leadership, optionally to a given node.", ..ORDER },
         Spec {
             name: "mesh|takeover",

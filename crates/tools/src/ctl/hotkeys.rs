@@ -10,10 +10,10 @@ use clap::Args;
 use keyval_client::{Client, ClientError};
 use keyval_dispatch::mesh::MAX_REPORT_ENTRIES;
 use keyval_messages::activity::{HotKey, KeyReport, LargeKey, NodeReport, Reports};
-use keyval_os::output::{say_to, table};
+use keyval_os::output::say_to;
 use serde::Serialize;
 
-use super::reports::{Missing, header, size};
+use super::reports::{Missing, section, size};
 use super::to_json;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -132,14 +132,6 @@ impl Keys {
         parts.extend(self.missing.iter().map(Missing::line));
         parts.join("\n\n")
     }
-}
-
-fn section(title: &str, columns: &str, mut rows: Vec<Vec<String>>) -> String {
-    if rows.is_empty() {
-        return format!("{title}: none");
-    }
-    rows.insert(0, header(columns));
-    format!("{title}\n{}", table(&rows))
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ mod reports;
 mod rolling;
 mod slowlog;
 mod top;
+mod usage;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
@@ -268,6 +269,10 @@ enum Verb {
     Top(top::Options),
     /// List the most used and the largest keys of the mesh. Exits with 1 if a node does not answer.
     Hotkeys(hotkeys::Options),
+    /// Show which key prefixes take the memory, and which have grown in the last hour. Exits with 1 if a node does not answer.
+    Prefixes(usage::Options),
+    /// Show the commands of the last minute, by client and by command. Exits with 1 if a node does not answer.
+    Load(usage::Options),
     /// List the slow commands of all nodes, with where their time went. Exits with 1 if a node does not answer.
     Slowlog(slowlog::Options),
     /// List the flushed keys that the nodes keep for `keyval restore --flushed`. Exits with 1 if a node does not answer.
@@ -402,6 +407,8 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Health => health::run(&mut asked),
         Verb::Top(options) => top::run(asked.client, options, json, asked.output),
         Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),
+        Verb::Prefixes(options) => usage::prefixes(&mut asked, options),
+        Verb::Load(options) => usage::load(&mut asked, options),
         Verb::Slowlog(options) => slowlog::run(&mut asked, options),
         Verb::Flushed { erase } => return backup::flushed::list(at, password, *erase, json, asked.output),
         Verb::Ready => asked.query(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),

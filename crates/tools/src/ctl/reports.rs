@@ -1,7 +1,7 @@
-//! What `keyval ctl top` and `keyval ctl hotkeys` share: nodes without a report, and sizes.
+//! What the reports of `keyval ctl` share: nodes without a report, sizes and tables.
 
 use keyval_messages::activity::NodeReport;
-use keyval_os::output::escape_field;
+use keyval_os::output::{escape_field, table};
 use serde::Serialize;
 
 /// A node that has no figures to show.
@@ -32,4 +32,12 @@ pub(super) fn size(bytes: f64) -> String {
 
 pub(super) fn header(titles: &str) -> Vec<String> {
     titles.split(' ').map(str::to_owned).collect()
+}
+
+pub(super) fn section(title: &str, columns: &str, mut rows: Vec<Vec<String>>) -> String {
+    if rows.is_empty() {
+        return format!("{title}: none");
+    }
+    rows.insert(0, header(columns));
+    format!("{title}\n{}", table(&rows))
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use keyval_client::ClientError;
 use keyval_control::backups::describe_time;
 use keyval_dispatch::mesh::MAX_REPORT_ENTRIES;
-use keyval_messages::activity::Reports;
+use keyval_messages::activity::{Reports, SlowCommand};
 use keyval_messages::node::traces::TracedCommand;
 use keyval_os::output::escape_field;
 
@@ -49,10 +49,13 @@ fn render(logs: &SlowLogs, options: &Options) -> String {
         Reverse(if options.slowest { entry.command.duration_us } else { entry.command.at_ms })
     });
     let mut lines = Vec::new();
-    for (node, TracedCommand { command, trace }) in entries.into_iter().take(options.count.into()) {
-        let text: String = command.arguments.join(" ").chars().take(MAX_COMMAND_CHARS).collect();
-        lines.push(format!("{}  {:.1}ms  {text}", describe_time(command.at_ms), command.duration_us as f64 / 1e3));
-        lines.push(format!("  client {} on {node}", format!("{} {}", command.client, command.client_name).trim_end()));
+    for (node, TracedCommand { command, trace, similar, behind, .. }) in entries.into_iter().take(options.count.into())
+    {
+        let others = if *similar > 0 { format!("  (and {similar} more)") } else { String::new() };
+        let duration_ms = command.duration_us as f64 / 1e3;
+        lines.push(format!("{}  {duration_ms:.1}ms  {}{others}", describe_time(command.at_ms), text(command)));
+        lines.push(format!("  client {} on {node}", client(command)));
+        lines.extend(behind.iter().map(|cause| format!("  waited behind client {}: {}", client(cause), text(cause))));
         lines.extend(trace.iter().map(|trace| format!("  trace={}: {trace}", trace.id)));
     }
     if lines.is_empty() {
@@ -60,4 +63,12 @@ fn render(logs: &SlowLogs, options: &Options) -> String {
     }
     let missing = logs.nodes.iter().filter_map(Missing::of).map(|node| node.line());
     lines.iter().map(|line| escape_field(line).into_owned()).chain(missing).collect::<Vec<_>>().join("\n")
+}
+
+fn text(command: &SlowCommand) -> String {
+    command.arguments.join(" ").chars().take(MAX_COMMAND_CHARS).collect()
+}
+
+fn client(command: &SlowCommand) -> String {
+    format!("{} {}", command.client, command.client_name).trim_end().to_owned()
 }

@@ -97,9 +97,11 @@ pub fn response_decoder(request: &ServiceRequest) -> fn(String) -> Option<Servic
     match request {
         ServiceRequest::Report(_) => |json| Some(ServiceResponse::Report(json)),
         // Their responses have messages of their own.
-        ServiceRequest::Task(_) | ServiceRequest::KeyUses | ServiceRequest::Origins | ServiceRequest::Figures(_) => {
-            |_| None
-        }
+        ServiceRequest::Task(_)
+        | ServiceRequest::KeyUses
+        | ServiceRequest::Origins
+        | ServiceRequest::Figures(_)
+        | ServiceRequest::Usage(_) => |_| None,
         // Only the report has a legacy form.
         ServiceRequest::Trace(_) => |json| Some(ServiceResponse::Report(json)),
         ServiceRequest::Groups(GroupsRequest::Report) => {

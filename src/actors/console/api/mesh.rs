@@ -92,7 +92,15 @@ pub async fn hot_keys(caller: Caller, limit: Query<Limit>) -> ApiResult<HttpResp
     report(&caller, command!["MESH", "HOTKEYS"], &limit).await
 }
 
-/// Fetches the slow log or the hot keys. These contain users' data, so the command goes through a client session and all its checks.
+pub async fn prefixes(caller: Caller, limit: Query<Limit>) -> ApiResult<HttpResponse> {
+    report(&caller, command!["MESH", "PREFIXES"], &limit).await
+}
+
+pub async fn load(caller: Caller, limit: Query<Limit>) -> ApiResult<HttpResponse> {
+    report(&caller, command!["MESH", "LOAD"], &limit).await
+}
+
+/// Fetches a report that contains users' data, so the command goes through a client session and all its checks.
 async fn report(caller: &Caller, mut command: Command, limit: &Limit) -> ApiResult<HttpResponse> {
     command.extend(limit.count.map(|count| count.to_string().into()));
     command.extend(limit.slowest.then(|| "SLOWEST".into()));

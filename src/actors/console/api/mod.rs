@@ -69,6 +69,8 @@ pub fn configure(config: &mut ServiceConfig) {
         .service(readable("/node", history::node))
         .service(readable("/slowlog", mesh::slow_log))
         .service(readable("/hotkeys", mesh::hot_keys))
+        .service(readable("/prefixes", mesh::prefixes))
+        .service(readable("/load", mesh::load))
         .service(readable("/keys", keys::search))
         .service(readable("/key", keys::describe))
         .service(readable("/value", values::page))

@@ -12,6 +12,7 @@ import { badge, button, empty, notice } from "./parts/widgets.js";
 import { timeline } from "./views/events.js";
 import { groups } from "./views/groups.js";
 import { hotspots } from "./views/hotspots.js";
+import { openFailure } from "./views/incidents.js";
 import { keys } from "./views/keys.js";
 import { memory } from "./views/memory.js";
 import { nodePage } from "./views/node.js";
@@ -61,7 +62,7 @@ function page() {
 
 function condition() {
   if (mesh.error) return ["bad", mesh.error.status > 0 ? "No access" : "Disconnected"];
-  return mesh.data ? assess(mesh.data) : ["busy", "Connecting"];
+  return mesh.data ? assess(mesh.data, openFailure()) : ["busy", "Connecting"];
 }
 
 function sidebar(current) {

@@ -19,6 +19,11 @@ const DECAY_SECONDS: f64 = 5.0;
 /// A key whose decayed count is lower is not reported. A key that was used once stays above this for about ten seconds.
 const MIN_COUNT: f64 = 0.125;
 
+/// A key is reported if its count stands for this many samples, or for this part of all. Under an
+/// even load on many keys, every entry is a sample or two, and says nothing about its key's rate.
+const MIN_SAMPLES: f64 = 8.0;
+const MIN_SHARE: f64 = 0.02;
+
 #[derive(Clone, Copy, Default)]
 struct Entry {
     /// The hash of the database number and the key.
@@ -37,6 +42,9 @@ pub struct HotKeys {
     entries: Box<[Entry]>,
     /// The key of each entry, at the same index. Stored apart from `entries`, so that a lookup touches little memory.
     names: Box<[Name]>,
+    /// The number of all samples and the sum of their weights, which decay like the counts.
+    samples: f64,
+    total: f64,
     decayed_at: Instant,
 }
 
@@ -44,7 +52,13 @@ impl Default for HotKeys {
     fn default() -> Self {
         let name = Name { database: 0, length: 0, bytes: [0; MAX_SAMPLED_KEY_BYTES] };
         let size = SETS * ENTRIES_PER_SET;
-        Self { entries: vec![Entry::default(); size].into(), names: vec![name; size].into(), decayed_at: Instant(0) }
+        Self {
+            entries: vec![Entry::default(); size].into(),
+            names: vec![name; size].into(),
+            samples: 0.0,
+            total: 0.0,
+            decayed_at: Instant(0),
+        }
     }
 }
 
@@ -52,6 +66,8 @@ impl HotKeys {
     /// Adds a sample that stands for `weight` commands. The key has at most [`MAX_SAMPLED_KEY_BYTES`].
     pub fn add(&mut self, database: u8, key: &[u8], weight: u32) {
         let (hash, weight) = (FxBuildHasher.hash_one((database, key)), f64::from(weight));
+        self.samples += 1.0;
+        self.total += weight;
         let first = hash as usize % SETS * ENTRIES_PER_SET;
         let set = &mut self.entries[first..first + ENTRIES_PER_SET];
         if let Some(entry) = set.iter_mut().find(|entry| entry.hash == hash && entry.count > 0.0) {
@@ -75,6 +91,8 @@ impl HotKeys {
         for entry in &mut self.entries {
             entry.count = Some(entry.count * factor).filter(|count| *count >= MIN_COUNT).unwrap_or(0.0);
         }
+        self.samples *= factor;
+        self.total *= factor;
         self.decayed_at = now;
     }
 
@@ -82,7 +100,8 @@ impl HotKeys {
     pub fn rates(&self, now: Instant) -> impl Iterator<Item = (u8, &[u8], f64)> {
         let factor = self.factor(now);
         let all = self.names.iter().zip(self.entries.iter().map(move |entry| entry.count * factor));
-        let used = all.filter(|(_, count)| *count >= MIN_COUNT);
+        let notable = (MIN_SAMPLES * self.total / self.samples.max(1.0)).min(MIN_SHARE * self.total * factor);
+        let used = all.filter(move |(_, count)| *count >= notable.max(MIN_COUNT));
         used.map(|(name, count)| (name.database, &name.bytes[..name.length], count / DECAY_SECONDS))
     }
 
@@ -111,5 +130,19 @@ mod tests {
         let hot: Vec<_> = keys.rates(now).filter(|(.., rate)| *rate > 50.0).collect();
         assert!(matches!(hot[..], [(3, b"hot", 950.0..1050.0)]), "{hot:?}");
         assert_eq!(keys.rates(now + Duration::from_secs(60)).count(), 0);
+    }
+
+    #[test]
+    fn no_key_is_hot_under_an_even_load() {
+        let mut keys = HotKeys::default();
+        let mut now = Instant(0);
+        for sample in 0..6_000u32 {
+            if sample % 20 == 0 {
+                now = now + Duration::from_millis(100);
+                keys.decay(now);
+            }
+            keys.add(0, format!("key:{}", sample * 7_919 % 50_000).as_bytes(), 45);
+        }
+        assert_eq!(keys.rates(now).count(), 0);
     }
 }

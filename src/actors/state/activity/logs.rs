@@ -1,12 +1,27 @@
 //! A node's slow log, large-request and large-reply logs, and latency events. The lock is taken only when a threshold is crossed.
 
+use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use keyval_dispatch::statistics::{CommandLog, Config, LatencyEvent, LatencyEvents, LogEntry, LogKind};
+use keyval_messages::node::traces::TracedCommand;
 use keyval_types::{Instant, Now};
 
 use crate::actors::runtime::sync::lock;
+
+/// A constant-time command that takes this long has waited for something else.
+const MIN_WAIT_US: u64 = 10_000;
+
+const MAX_STALLS: usize = 256;
+
+/// The constant-time commands that have waited at the same time. The slow log has only the first,
+/// or a thousand clients would displace the entry of the command that has held them up.
+struct Stall {
+    id: u64,
+    at_ms: u64,
+    similar: u64,
+}
 
 #[derive(Default)]
 pub struct Logs {
@@ -22,9 +37,19 @@ struct State {
     config: Config,
     commands: [CommandLog; 3],
     latency: LatencyEvents,
+    /// The newest is last.
+    stalls: VecDeque<Stall>,
 }
 
 impl State {
+    /// Counts a command with the newest stall, if it has ended soon after that, compared with its wait.
+    fn joins_stall(&mut self, at_ms: u64, duration_us: u64) -> bool {
+        let Some(stall) = self.stalls.back_mut() else { return false };
+        let joins = at_ms.abs_diff(stall.at_ms) <= duration_us / 1000 / 2;
+        stall.similar += u64::from(joins);
+        joins
+    }
+
     fn record_latency(&mut self, event: LatencyEvent, wall_ms: u64, nanos: u64) {
         let ms = nanos / 1_000_000;
         if (1..=ms).contains(&self.config.latency_threshold_ms) {
@@ -78,7 +103,11 @@ impl Logs {
     ) -> Option<u64> {
         let state = &mut *lock(&self.state);
         nanos.into_iter().for_each(|nanos| state.record_latency(event, entry.at_ms, nanos));
-        let values = [nanos.map(|nanos| nanos / 1000), Some(sizes[0] as u64), Some(sizes[1] as u64)];
+        let threshold_us = state.config.logs[LogKind::Slow as usize].threshold.unwrap_or(u64::MAX);
+        let has_waited = |us: u64| event == LatencyEvent::FastCommand && us >= MIN_WAIT_US.max(threshold_us);
+        let slow_us =
+            nanos.map(|nanos| nanos / 1000).filter(|us| !(has_waited(*us) && state.joins_stall(entry.at_ms, *us)));
+        let values = [slow_us, Some(sizes[0] as u64), Some(sizes[1] as u64)];
         let newest = |state: &State| state.commands[LogKind::Slow as usize].entries().next().map(|(id, _)| id);
         let earlier = newest(state);
         for ((log, limits), value) in state.commands.iter_mut().zip(state.config.logs).zip(values) {
@@ -86,7 +115,24 @@ impl Logs {
                 log.push(LogEntry { value, ..entry.clone() }, limits.max_len);
             }
         }
-        newest(state).filter(|id| Some(*id) != earlier)
+        let id = newest(state).filter(|id| Some(*id) != earlier)?;
+        if slow_us.is_some_and(has_waited) {
+            if state.stalls.len() == MAX_STALLS {
+                state.stalls.pop_front();
+            }
+            state.stalls.push_back(Stall { id, at_ms: entry.at_ms, similar: 0 });
+        }
+        Some(id)
+    }
+
+    /// Adds to an entry of the slow log how many commands have waited with it.
+    pub fn add_waiters(&self, entry: &mut TracedCommand) {
+        let state = lock(&self.state);
+        if let Some(stall) = state.stalls.iter().find(|it| (it.id, it.at_ms) == (entry.command.id, entry.command.at_ms))
+        {
+            entry.is_cheap = true;
+            entry.similar = stall.similar;
+        }
     }
 
     /// Records an event that lasted from `start` until `now`, if it reaches the threshold.
@@ -106,7 +152,11 @@ impl Logs {
     }
 
     pub fn reset_command_log(&self, kind: LogKind) {
-        lock(&self.state).commands[kind as usize].truncate(0);
+        let mut state = lock(&self.state);
+        state.commands[kind as usize].truncate(0);
+        if kind == LogKind::Slow {
+            state.stalls.clear();
+        }
     }
 
     pub fn reset_latency(&self, events: &[LatencyEvent]) {

@@ -121,7 +121,7 @@ mod tests {
         for (at_ms, duration_us) in [(0, 5_000)].into_iter().chain(quick) {
             let (arguments, client, client_name) = Default::default();
             let command = SlowCommand { id: 0, at_ms, duration_us, arguments, client, client_name };
-            slowest.add(TracedCommand { command, trace: None });
+            slowest.add(TracedCommand::new(command, None));
         }
         assert_eq!((slowest.entries().len(), slowest.entries()[0].command.duration_us), (3 * SLOWEST_PER_HOUR, 5_000));
         assert!(!slowest.admits(1, 16) && slowest.admits(1, 17));

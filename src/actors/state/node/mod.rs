@@ -46,7 +46,7 @@ use crate::actors::state::flush_news::FlushNews;
 use crate::actors::state::flushes::NodeFlushes;
 use crate::actors::state::groups::NodeGroups;
 use crate::actors::state::health::Health;
-use crate::actors::state::large_keys::LargeKeys;
+use crate::actors::state::key_scans::KeyScans;
 use crate::actors::state::large_transfers::TransferTracker;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::lost_peers::LostPeers;
@@ -112,7 +112,7 @@ pub struct Node {
     pub events: Mutex<EventLog>,
     pub event_recorded: Notify,
     pub mesh_counters: MeshCounters,
-    pub large_keys: LargeKeys,
+    pub key_scans: KeyScans,
     pub groups: NodeGroups,
     pub serving_since: ServingSince,
     pub flushes: NodeFlushes,
@@ -173,7 +173,7 @@ impl Node {
             events: Mutex::default(),
             event_recorded: Notify::new(),
             mesh_counters: MeshCounters::default(),
-            large_keys: LargeKeys::default(),
+            key_scans: KeyScans::default(),
             groups: NodeGroups::default(),
             serving_since: ServingSince::default(),
             flushes: NodeFlushes::default(),

@@ -27,6 +27,9 @@ impl Node {
             ServiceRequest::Groups(request) => self.groups.offer(GroupsInput::Request(caller, request)),
             ServiceRequest::KeyUses => self.groups.offer(GroupsInput::KeyUsesWanted(caller)),
             ServiceRequest::Trace(request) => self.activity.traces.offer_request(caller, request),
+            ServiceRequest::Usage(request) => {
+                self.activity.usage_requests.get().is_some_and(|requests| requests.try_send((caller, request)).is_ok())
+            }
             ServiceRequest::Clients(request) => self.clients.requests.offer(caller, request),
             ServiceRequest::Timeseries(request) => self.timeseries.offer(TimeseriesInput::Request(caller, request)),
             ServiceRequest::Figures(request) => {

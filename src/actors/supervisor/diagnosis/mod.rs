@@ -13,6 +13,7 @@ use std::sync::Arc;
 use keyval_control::incidents::{IncidentStatus, Reporter};
 
 use crate::actors::client::admin::with_view;
+use crate::actors::control::usage;
 use crate::actors::state::node::Node;
 
 /// Starts the tasks on the current thread, once the node belongs to a mesh.
@@ -26,6 +27,8 @@ pub fn start(node: &Arc<Node>) {
     actix_rt::spawn(phases::serve(node.clone()));
     actix_rt::spawn(service::run(node.clone()));
     actix_rt::spawn(slow_commands::run(node.clone()));
+    actix_rt::spawn(usage::sample_prefixes(node.clone()));
+    actix_rt::spawn(usage::serve(node.clone()));
     actix_rt::spawn(webhook::run(node.clone()));
 }
 

@@ -49,7 +49,7 @@ pub(super) async fn run(node: Arc<Node>) {
             let trace = trace(&node, &command).await;
             trace.iter().for_each(|trace| traces.insert(command.id, trace.clone()));
             if is_among_slowest {
-                lock(&traces.slowest).add(TracedCommand { command: slow_command(command.id, &command.entry), trace });
+                lock(&traces.slowest).add(TracedCommand::new(slow_command(command.id, &command.entry), trace));
                 has_changed = true;
             }
         }

@@ -98,6 +98,22 @@ pub struct TracedCommand {
     /// Absent if too many commands were slow at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<Trace>,
+    /// Whether the command takes constant time, and so can only have waited.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cheap: bool,
+    /// How many further commands have waited at the same time, and have no entry of their own.
+    #[serde(default)]
+    pub similar: u64,
+    /// The slow command that these have waited for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub behind: Option<crate::activity::SlowCommand>,
+}
+
+impl TracedCommand {
+    /// An entry that stands for itself alone.
+    pub fn new(command: crate::activity::SlowCommand, trace: Option<Trace>) -> Self {
+        Self { command, trace, is_cheap: false, similar: 0, behind: None }
+    }
 }
 
 impl std::fmt::Display for Trace {

@@ -5,8 +5,8 @@ import * as format from "../lib/format.js";
 import { icon } from "./icons.js";
 import { meter } from "./widgets.js";
 
-/** A tone, a word and a sentence. */
-export function assess({ status, nodes }) {
+/** A tone, a word and a sentence. `failure` is an open incident, if there is one. */
+export function assess({ status, nodes }, failure) {
   const { ranges, problems } = status;
   const moving = status.progress?.left || ranges.loading + ranges.leaving;
   const grave = problems.find((problem) => problem.grave);
@@ -25,6 +25,7 @@ export function assess({ status, nodes }) {
     return ["warn", "Degraded", `${subject} not answer, but every range is served.`];
   }
   if (grave) return ["warn", "Degraded", `The mesh needs attention: ${grave.what}.`];
+  if (failure) return ["warn", "Incident", `Every range is served, but an incident is open: ${failure.title}.`];
   if (moving > 0)
     return ["busy", "Rebalancing", `The mesh is healthy, and is moving ${format.plural(moving, "range")}.`];
   const up = `${format.plural(status.nodes.up, "node is", "nodes are")} up`;

@@ -1,4 +1,4 @@
-// Hot keys, large keys and slow commands, merged from all nodes.
+// Prefixes, load, hot keys, large keys and slow commands, merged from all nodes.
 
 import { get } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -8,6 +8,7 @@ import { link, setParameters } from "../lib/page.js";
 import { Resource } from "../lib/resource.js";
 import { card, empty, loaded, meter, notice, segmented, table } from "../parts/widgets.js";
 import { keyName, lengthOf, typeTag } from "./key-labels.js";
+import { loadCards, prefixCard } from "./usage.js";
 
 const SHOWN_KEYS = 10;
 const SHOWN_COMMANDS = 30;
@@ -26,6 +27,8 @@ export function hotspots(parameters) {
   const hint = (text) => h("span.muted", {}, text);
   return [
     missingReports(keyReports.data),
+    prefixCard(),
+    loadCards(),
     h(
       "div.pair",
       {},
@@ -105,14 +108,23 @@ function slowCommands(reports, order) {
   const commands = collect(reports, (entries) => entries).sort((a, b) => b[order] - a[order]);
   if (commands.length === 0) return empty("No command has exceeded slowlog-log-slower-than.");
   const columns = [
-    { title: "Command", class: "lead", cell: (it) => h("code.clamped", {}, it.arguments.join(" ")) },
+    { title: "Command", class: "lead", cell: commandText },
     { title: "Duration", class: "number", cell: (it) => h("b", {}, format.microseconds(it.duration_us)) },
-    { title: "Where the time went", class: "long", cell: (it) => phases(it.trace) },
+    { title: "Where the time went", class: "long", cell: (it) => (it.behind ? cause(it.behind) : phases(it.trace)) },
     { title: "Time", cell: (it) => h("time", { title: format.date(it.at_ms) }, format.time(it.at_ms)) },
     { title: "Node", cell: (it) => h("bdi", {}, it.node.name) },
     { title: "Client", class: "long", cell: (it) => h("bdi", { title: it.client }, it.client_name || it.client) },
   ];
   return table(columns, commands.slice(0, SHOWN_COMMANDS), (it) => `${it.node.id} ${it.id} ${it.at_ms}`);
+}
+
+function commandText(command) {
+  const others = command.similar > 0 && h("small.muted", {}, ` and ${format.count(command.similar)} more`);
+  return [h("code.clamped", {}, command.arguments.join(" ")), others];
+}
+
+function cause(command) {
+  return ["Waited behind ", h("bdi", {}, command.client_name || command.client), ": ", commandText(command)];
 }
 
 function phases(trace) {

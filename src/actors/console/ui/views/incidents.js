@@ -53,6 +53,11 @@ export function incidentList(parameters, eventRows) {
   });
 }
 
+/** The newest failure that is still open. */
+export function openFailure() {
+  return incidents().data?.incidents.findLast((it) => it.kind === "failure" && it.state === "open");
+}
+
 /** For the overview: a flush that can still be undone, with the time left and the command. */
 export function undoableFlush() {
   const incident = incidents().data?.incidents.findLast((it) => it.flush?.undoable_until_ms);

@@ -11,7 +11,7 @@ import { assess, moveProgress, problemList } from "../parts/health.js";
 import { icon } from "../parts/icons.js";
 import { periodBar } from "../parts/period.js";
 import { card, meter, nodeLabel, notice, stateBadge, table, tileRow } from "../parts/widgets.js";
-import { recentIncidents, undoableFlush } from "./incidents.js";
+import { openFailure, recentIncidents, undoableFlush } from "./incidents.js";
 
 export function overview() {
   const history = followHistory();
@@ -30,7 +30,7 @@ export function overview() {
 }
 
 function summary({ status, nodes }) {
-  const [tone, , sentence] = assess({ status, nodes });
+  const [tone, , sentence] = assess({ status, nodes }, openFailure());
   const { commander, term, nodes: counts, ranges, shards } = status;
   const figures = [
     commander ? `Commander ${commander.name}, term ${term}` : "No commander",

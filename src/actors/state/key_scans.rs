@@ -1,9 +1,11 @@
-//! The result of the last scan for large keys, and when the next one may start. `store::large_keys` scans.
+//! The result of the last scan for large keys and prefixes, and when the next one may start.
+//! `store::key_scan` scans.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyval_messages::activity::LargeKey;
+use keyval_messages::node::usage::Prefix;
 use keyval_types::Instant;
 use tokio::sync::Notify;
 
@@ -14,8 +16,18 @@ const REUSE_FACTOR: u32 = 10;
 
 const MIN_REUSE: Duration = Duration::from_secs(1);
 
+/// What a scan has found in the ranges that the node heads.
 #[derive(Default)]
-pub struct LargeKeys {
+pub struct Findings {
+    /// Largest first.
+    pub large: Vec<LargeKey>,
+    pub prefixes: Vec<Prefix>,
+    /// The number of ranges that were scanned to their ends.
+    pub ranges: u32,
+}
+
+#[derive(Default)]
+pub struct KeyScans {
     state: Mutex<State>,
     /// Notified when no scan is under way any more.
     pub finished: Notify,
@@ -23,16 +35,15 @@ pub struct LargeKeys {
 
 #[derive(Default)]
 struct State {
-    /// The keys that the last scan found, largest first.
-    keys: Vec<LargeKey>,
+    findings: Arc<Findings>,
     reuse_until: Instant,
     is_scanning: bool,
     /// A client asked for a new scan during this one, which may have passed a key that was written before the request.
     is_rescan_wanted: bool,
 }
 
-impl LargeKeys {
-    /// Handles a client's request for the largest keys. Returns whether the caller must start a scan: none is running, and the last
+impl KeyScans {
+    /// Handles a request for the findings. Returns whether the caller must start a scan: none is running, and the last
     /// result is too old or `rescan` is set.
     pub fn request(&self, now: Instant, rescan: bool) -> bool {
         let mut state = lock(&self.state);
@@ -45,10 +56,15 @@ impl LargeKeys {
     }
 
     /// Keeps the result of a scan. Returns whether the caller must scan again.
-    pub fn finish(&self, keys: Vec<LargeKey>, began: Instant, now: Instant) -> bool {
+    pub fn finish(&self, findings: Findings, began: Instant, now: Instant) -> bool {
         let mut state = lock(&self.state);
         let reuse_until = now + MIN_REUSE.max(now.since(began) * REUSE_FACTOR);
-        *state = State { keys, reuse_until, is_scanning: state.is_rescan_wanted, is_rescan_wanted: false };
+        *state = State {
+            findings: Arc::new(findings),
+            reuse_until,
+            is_scanning: state.is_rescan_wanted,
+            is_rescan_wanted: false,
+        };
         if !state.is_scanning {
             self.finished.notify_waiters();
         }
@@ -59,9 +75,9 @@ impl LargeKeys {
         lock(&self.state).is_scanning
     }
 
-    /// The largest keys of the last scan, and whether another is under way.
-    pub fn largest(&self, count: usize) -> (Vec<LargeKey>, bool) {
+    /// The findings of the last scan, and whether another is under way.
+    pub fn latest(&self) -> (Arc<Findings>, bool) {
         let state = lock(&self.state);
-        (state.keys.iter().take(count).cloned().collect(), state.is_scanning)
+        (state.findings.clone(), state.is_scanning)
     }
 }
