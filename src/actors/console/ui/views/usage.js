@@ -32,7 +32,11 @@ function prefixTable({ prefixes, total, since_ms }) {
     { title: "Share", class: "number", cell: (it) => format.percent(it.bytes / total.bytes) },
     { title: "Keys", class: "number", cell: (it) => format.count(it.keys) },
     { title: "Without expiry", class: "number", cell: (it) => format.percent(it.persistent_bytes / it.bytes) },
-    { title: since_ms ? `Since ${format.time(since_ms)}` : "Growth", class: "number", cell: (it) => growth(it.grown_bytes) },
+    {
+      title: since_ms ? `Since ${format.time(since_ms)}` : "Growth",
+      class: "number",
+      cell: (it) => growth(it.grown_bytes),
+    },
   ];
   return table(columns, prefixes, (it) => `${it.database} ${it.prefix.hex}`);
 }
