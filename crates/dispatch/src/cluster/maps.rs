@@ -125,13 +125,14 @@ impl<'a> Map<'a> {
         let lists_copies = readonly && dictionary.settings.read_any.is_some() && (is_fixed || is_by_layout);
         // phpredis fails if a primary without replicas redirects it to a node that it has not heard of.
         let newcomers = if is_by_layout { future_primaries(dictionary) } else { Vec::new() };
+        let fallback = self.roles.fallback_replica();
         let mut descriptions = Vec::new();
         for ((first, last), members) in runs(self.published, lists_copies) {
             let (head, copies) = members.split_first().expect("a run has a head");
             let mut replicas: Vec<Endpoint<'_>> = copies.iter().filter_map(|copy| self.reading_port(copy)).collect();
             if replicas.is_empty() {
                 let offered = self.roles.replicas_of(head.node.id).filter(|it| is_offered(dictionary, it.member));
-                replicas.extend(offered.map(Endpoint::of_replica));
+                replicas.extend(offered.chain(fallback).map(Endpoint::of_replica));
             }
             let unlisted = newcomers.iter().filter(|drone| members.iter().all(|it| it.node.id != drone.node.id));
             replicas.extend(unlisted.copied().map(Endpoint::cluster_port));
@@ -160,11 +161,13 @@ impl<'a> Map<'a> {
 
     /// `CLUSTER SHARDS`: each primary that has slots.
     pub fn shards(&self) -> Reply {
+        // An endpoint belongs to one shard.
+        let mut fallback = self.roles.fallback_replica();
         let descriptions = runs_by_node(self.published).into_iter().filter_map(|(node, runs)| {
             let slots = runs.into_iter().flat_map(|(first, last)| [first, last]);
             let slots = Reply::Array(slots.map(|slot| Reply::Integer(slot.into())).collect());
             let mut nodes = vec![self.shard_node(Endpoint::cluster_port(self.dictionary.member(node)?), "master")?];
-            let replicas = self.roles.replicas_of(node).map(Endpoint::of_replica);
+            let replicas = self.roles.replicas_of(node).chain(fallback.take()).map(Endpoint::of_replica);
             nodes.extend(replicas.filter_map(|replica| self.shard_node(replica, "replica")));
             Some(Reply::Map(vec![(Reply::text("slots"), slots), (Reply::text("nodes"), Reply::Array(nodes))]))
         });

@@ -9,7 +9,8 @@
 //! - The steady drones form a ring, in which each one's replica port follows the drone before it.
 //!   A client that loses a primary thus knows an endpoint on another node.
 //! - The replica port of a drone that has failed or is leaving follows that drone itself, so that
-//!   no other primary loses its replica.
+//!   no other primary loses its replica. While no steady drone has slots, the slot map also names
+//!   a replica port of a steady drone, because some clients forget every endpoint that it omits.
 //!
 //! A mesh with `compatibility` 0.6 or lower has no replica ports. While one node heads all its
 //! slots, the cluster ports of the other drones are that node's replicas, and otherwise every node
@@ -63,6 +64,10 @@ fn is_leaving(dictionary: &Dictionary, member: &Member) -> bool {
     member.drains || dictionary.is_closing(member.node.id)
 }
 
+fn is_steady(dictionary: &Dictionary, member: &Member) -> bool {
+    member.serves() && !is_leaving(dictionary, member)
+}
+
 /// Whether clients should connect to a node's ports. One that leaves closes them soon after its last slot has moved.
 pub(super) fn is_offered(dictionary: &Dictionary, member: &Member) -> bool {
     let has_left = has_fixed_roles(dictionary) && is_leaving(dictionary, member);
@@ -98,7 +103,7 @@ fn replica_ports(dictionary: &Dictionary) -> Vec<Replica<'_>> {
         }
     }
     replicas.sort_by_key(|replica| replica.member.index);
-    let is_steady = |member: &Member| member.serves() && !is_leaving(dictionary, member);
+    let is_steady = |member: &Member| is_steady(dictionary, member);
     let mut previous = replicas.iter().map(|replica| replica.member).rfind(|member| is_steady(member));
     for replica in replicas.iter_mut().filter(|replica| is_steady(replica.member)) {
         replica.primary = previous.replace(replica.member).expect("this drone is steady");
@@ -166,6 +171,16 @@ impl<'a> Roles<'a> {
     /// The replicas of a node's cluster port.
     pub fn replicas_of(&self, primary: NodeId) -> impl Iterator<Item = Replica<'a>> {
         self.replicas.iter().copied().filter(move |replica| replica.primary.node.id == primary)
+    }
+
+    /// A replica port that stays open, if every drone with slots has failed or is leaving.
+    pub fn fallback_replica(&self) -> Option<Replica<'a>> {
+        let dictionary = &*self.published.dictionary;
+        let mut steady_drones = dictionary.drones().filter(|drone| is_steady(dictionary, drone));
+        if !has_fixed_roles(dictionary) || steady_drones.any(|drone| heads_a_slot(dictionary, drone.node.id)) {
+            return None;
+        }
+        self.replicas.iter().copied().find(|replica| is_steady(dictionary, replica.member))
     }
 
     /// The replication offset of every endpoint.

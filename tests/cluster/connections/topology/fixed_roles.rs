@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::PATIENCE;
 use crate::client::{Client, Reply};
-use crate::mesh::{Mesh, Node, Plan, until};
+use crate::mesh::{Mesh, Node, Plan, until, until_every};
 use crate::placement::pinned::{ask, connect, expect, plan, show, start};
 use crate::placement::shards::{self, set_spread, until_packed};
 use crate::support::background_threads::BackgroundThreads;
@@ -22,6 +22,14 @@ fn replica_port(node: &Node) -> String {
 
 fn ports(node: &Node) -> [String; 3] {
     [node.client.clone(), node.cluster.clone(), replica_port(node)]
+}
+
+/// Waits until every node knows every replica port. Each one that opens changes which primary its neighbour follows.
+fn until_ring_is_complete(mesh: &Mesh) {
+    let known = |node: &Node| ask(&mut connect(&node.cluster, 0), "CLUSTER NODES").matches("slave ").count();
+    until("every node knows every replica port", PATIENCE, || {
+        mesh.nodes.iter().all(|it| known(it) == mesh.nodes.len())
+    });
 }
 
 /// The replies to some commands on a new connection. None if the node is down, or closes the connection.
@@ -193,6 +201,7 @@ fn no_role_changes_while_a_mesh_spreads_for_its_cluster_clients() {
 fn a_replica_port_answers_for_its_primary() {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);
+    until_ring_is_complete(&mesh);
     expect(&mut mesh.client(0), &[("SET a 1", "OK")]);
     mesh.until_redirecting();
     let head = mesh.holders(0, "a")[0];
@@ -230,6 +239,26 @@ fn a_replica_port_answers_for_its_primary() {
     expect(&mut connect(&follower.cluster, 0), &[("CLIENT SETINFO LIB-NAME redis-py", "OK"), ("KEYS *", "[a]")]);
     expect(&mut connect(&follower.cluster, 0), &[("FLUSHALL", "OK")]);
     expect(primary, &[("GET a", "nil")]);
+}
+
+/// redis-py forgets every endpoint that the latest map omits.
+#[test]
+fn every_slot_map_names_a_survivor_while_the_only_head_is_being_replaced() {
+    let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
+    until_packed(&mesh);
+    until_ring_is_complete(&mesh);
+    let head = mesh.holders(0, "a")[0];
+    let survivors: Vec<&Node> = mesh.others(head).into_iter().map(|node| &mesh.nodes[node]).collect();
+    let client = &mut connect(&survivors[0].cluster, 0);
+    let port = |address: &str| format!(" {} ", address.rsplit(':').next().expect("a port"));
+    mesh.kill(head);
+    until_every(Duration::from_millis(5), "the head is replaced", PATIENCE, || {
+        let maps = ["CLUSTER SLOTS", "CLUSTER SHARDS"].map(|line| ask(client, line));
+        for map in &maps {
+            assert!(survivors.iter().any(|node| map.contains(&port(&replica_port(node)))), "{map}");
+        }
+        !maps[0].contains(&port(&mesh.nodes[head].cluster))
+    });
 }
 
 #[test]
