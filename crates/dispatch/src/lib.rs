@@ -70,7 +70,8 @@ mod tests;
 /// Recognizes client libraries that need a reply of their own.
 pub mod libraries {
     pub use crate::discovery::{
-        is_go_redis_probe, knows_only_primaries_with_slots, reads_search_arrays, subscribes_on_one_node,
+        drops_former_primaries, is_go_redis_probe, knows_only_primaries_with_slots, reads_search_arrays,
+        subscribes_on_one_node,
     };
 }
 

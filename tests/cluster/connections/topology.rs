@@ -15,10 +15,10 @@ use crate::placement::pinned::{plan, start};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A RESP3 connection that has asked for the frames.
-struct Subscriber(BufReader<TcpStream>);
+pub struct Subscriber(BufReader<TcpStream>);
 
 impl Subscriber {
-    fn connect(address: &str) -> Self {
+    pub fn connect(address: &str) -> Self {
         let mut subscriber =
             Self::open(address, b"HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none\r\n");
         while subscriber.line() != "+OK" {}
@@ -33,7 +33,7 @@ impl Subscriber {
         Self(BufReader::new(stream))
     }
 
-    fn line(&mut self) -> String {
+    pub fn line(&mut self) -> String {
         let mut line = String::new();
         assert!(self.0.read_line(&mut line).expect("a line in time") > 0, "the connection was closed");
         line.trim_end().into()

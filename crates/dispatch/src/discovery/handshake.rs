@@ -60,6 +60,12 @@ pub fn knows_only_primaries_with_slots(state: &ConnectionState) -> bool {
     libraries.contains(&library(state)) || is_glide(state)
 }
 
+/// Whether the client drops a primary as soon as a push frame says that its last slot has moved, and then cannot continue a `SCAN`
+/// that it has begun there.
+pub fn drops_former_primaries(state: &ConnectionState) -> bool {
+    state.wants_topology && library(state) == "redis-py"
+}
+
 fn is_glide(state: &ConnectionState) -> bool {
     state.library.starts_with("Glide")
 }

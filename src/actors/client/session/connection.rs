@@ -10,6 +10,7 @@ use keyval_dispatch::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Args, Call};
+use keyval_messages::client::Reply;
 use keyval_pipeline::{Ordering, Shards, planning_dictionary};
 use keyval_resp::{Limits, Protocol};
 use keyval_store::direct::ClientOptions;
@@ -180,10 +181,15 @@ impl Connection {
     }
 
     /// Prepares the cluster port for planning a command on all keys.
-    pub(super) fn prepare_for_all_keys(&mut self, node: &Node, spec: &Spec, arguments: &[Bytes]) {
+    pub(super) fn prepare_for_all_keys(&mut self, node: &Node, spec: &Spec, arguments: &[Bytes]) -> Result<(), Reply> {
         self.update_heads(node);
+        if self.coverage.would_strand_scan(&self.state, spec, arguments) {
+            // After this error the client reads the slot map and begins again.
+            return Err(Reply::error("CLUSTERDOWN this node's slots have moved; begin the scan at their new primary"));
+        }
         self.reaches_mesh = self.coverage.includes_mesh(&self.state, spec, arguments);
         self.covers_others |= self.reaches_mesh || self.endpoint == Endpoint::Replica;
+        Ok(())
     }
 
     /// The ranges whose keys a script sees in `SCAN` and its like. None for all.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use keyval_control::election::Published;
 use keyval_dispatch::Spec;
 use keyval_dispatch::cluster::{has_fixed_roles, has_single_head, heads_a_slot};
-use keyval_dispatch::libraries::knows_only_primaries_with_slots;
+use keyval_dispatch::libraries::{drops_former_primaries, knows_only_primaries_with_slots};
 use keyval_dispatch::view::{ConnectionState, headed_ranges};
 use keyval_types::{NodeId, RangeId, Version};
 
@@ -53,7 +53,17 @@ impl Coverage {
     /// Whether a command on all keys covers the whole mesh. For any client, a former head flushes
     /// everything, and completes a `SCAN` that it has begun.
     pub fn includes_mesh(&self, client: &ConnectionState, spec: &Spec, arguments: &[Bytes]) -> bool {
-        let continues_scan = spec.name == "scan" && arguments.get(1).is_some_and(|cursor| cursor != "0");
+        let continues_scan = spec.name == "scan" && !begins_scan(spec, arguments);
         self.has_all_slots_for(client) || self.may_be_former_head && (spec.writes() || continues_scan)
     }
+
+    /// Whether the command begins a `SCAN` at a former head, from which the client could not fetch the next page.
+    pub fn would_strand_scan(&self, client: &ConnectionState, spec: &Spec, arguments: &[Bytes]) -> bool {
+        let is_primary_without_slots = self.may_be_former_head && !self.has_all_slots && !self.passes_reads_on;
+        is_primary_without_slots && begins_scan(spec, arguments) && drops_former_primaries(client)
+    }
+}
+
+fn begins_scan(spec: &Spec, arguments: &[Bytes]) -> bool {
+    spec.name == "scan" && arguments.get(1).is_some_and(|cursor| cursor == "0")
 }

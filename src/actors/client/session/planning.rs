@@ -101,10 +101,10 @@ impl Session {
             if is_on_all_keys(spec) && spec.writes() && self.core.connection.endpoint == Endpoint::Replica {
                 return self.core.reply(Reply::error("READONLY You can't write against a read only replica."));
             }
-            if is_on_all_keys(spec) {
-                self.core.connection.prepare_for_all_keys(&self.core.node, spec, &arguments);
-            } else {
+            if !is_on_all_keys(spec) {
                 self.core.connection.update_heads(&self.core.node);
+            } else if let Err(reply) = self.core.connection.prepare_for_all_keys(&self.core.node, spec, &arguments) {
+                return self.core.reply(reply);
             }
         }
         if let Err(reply) = self.core.add_planned(spec, arguments) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::process::{Process, Program};
 use super::{PATIENCE, url};
+use crate::connections::topology::Subscriber;
 use crate::mesh::{Mesh, until, until_every};
 use crate::placement::pinned::{ask, connect, plan, start};
 use crate::placement::shards::until_packed;
@@ -76,11 +77,15 @@ fn redis_py_finds_all_keys_at_a_former_head() {
         assert_eq!(step(client, "dbsize"), "500");
     }
 
+    let mut subscriber = Subscriber::connect(&mesh.nodes[head].cluster);
+
     mesh.pause(head);
     until_replaced(&mesh, other, head);
     mesh.resume(head);
     until_replaced(&mesh, head, head);
     mesh.until_well(other, 3, PATIENCE);
+    // Each client finds the same frame before its next reply.
+    while subscriber.line() != "SMIGRATED" {}
 
     for (client, (name, expected)) in clients.iter_mut().zip(steps) {
         assert_eq!(step(client, name), expected, "{name}");
