@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures large collections and TLS on one node of keyval and of Valkey, and prints Markdown tables for docs/performance.md.
+# Measures large collections and TLS on one node of keyval and of Valkey, and prints Markdown tables for docs/internals/benchmarks.md.
 #
 #   benches/data-types.sh [memory] [stalls] [tls]
 #

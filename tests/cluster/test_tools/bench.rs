@@ -14,7 +14,7 @@ fn bench(folder: &Path, valkey: &str, arguments: &[&str]) -> Output {
     command.env("KEYVAL__MESH__RANGES", "16").arg("bench").args(arguments).output().unwrap()
 }
 
-/// What a quick run of one part prints, followed by the page with its results.
+/// What a quick run of one part prints, followed by the pages with its results.
 fn measure(part: &str, filter: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let page = folder.path().join("performance.md");
@@ -26,7 +26,8 @@ fn measure(part: &str, filter: &str) -> String {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         text += &String::from_utf8_lossy(&output.stdout);
     }
-    text + &fs::read_to_string(page).unwrap()
+    text += &fs::read_to_string(page).unwrap();
+    text + &fs::read_to_string(folder.path().join("internals/results.md")).unwrap()
 }
 
 fn assert_has(text: &str, expected: &[&str]) {

@@ -5,7 +5,7 @@ use super::{newest, newest_with};
 use crate::cross_range::{PART, SPLIT};
 use crate::results::{Case, Figures, LargeCopy, Results};
 
-const HEADING: &str = "## Across ranges\n\nThe set-up of three nodes above, in database 0. [Cross-range loads](internals/benchmarks.md#cross-range-loads) describes each load.\n\n";
+const HEADING: &str = "## Across ranges\n\nThe same set-up, in database 0. [Cross-range loads](benchmarks.md#cross-range-loads) describes each load.\n\n";
 
 pub(super) const ABSENT: &str = "–";
 

@@ -1,14 +1,14 @@
 //! The pauses of writes during a failover.
 
+use super::NOT_MEASURED;
 use super::format::{short, spread, table};
-use super::{NOT_MEASURED, Section};
 use crate::failover::{CASES, title};
 use crate::results::{Fault, Results, Role, Spread};
 
 /// The section on failover. `results` is the newest run that has one.
-pub(super) fn section(results: Option<&Results>) -> Section {
+pub(super) fn section(results: Option<&Results>) -> String {
     let heading = "## Failover\n\n";
-    let Some(results) = results else { return Section::text(format!("{heading}{NOT_MEASURED}")) };
+    let Some(results) = results else { return format!("{heading}{NOT_MEASURED}") };
     // Results of release 0.1.0 do not say which node was killed.
     let cases = CASES.map(|(fault, role)| (fault, Some(role))).into_iter().chain([(Fault::Kill, None)]);
     let row = |(fault, role): (Fault, Option<Role>)| {
@@ -16,7 +16,7 @@ pub(super) fn section(results: Option<&Results>) -> Section {
         Some(vec![title(fault, role), spread(&pauses)])
     };
     let table = table(&["Fault", "Pause of writes, s"], cases.filter_map(row));
-    Section::text(format!("{heading}Three nodes with two copies and default settings.\n\n{table}"))
+    format!("{heading}Three nodes with two copies and default settings.\n\n{table}")
 }
 
 /// One sentence for the README.

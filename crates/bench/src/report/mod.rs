@@ -1,6 +1,7 @@
-//! `keyval bench report`: turns results files into the tables and charts of docs/performance.md, and the summary in the README.
+//! `keyval bench report`: turns results files into tables and charts.
 //!
-//! Only the text between two marks of a page is replaced.
+//! The README has the headline, and docs/performance.md the overview; only the text between two
+//! marks of each is replaced. docs/internals/results.md has the single cases, and is written whole.
 
 mod breadth;
 mod comparison;
@@ -30,6 +31,9 @@ pub(crate) use other_parts::distinct;
 const BEGIN: &str = "<!-- results: written by keyval bench report -->";
 const END: &str = "<!-- end of results -->";
 
+const DETAILS_HEADING: &str = "# Benchmark results\n\n`keyval bench report` writes this page. \
+[Performance](../performance.md) has the overview, and [Benchmarks](benchmarks.md) the method.\n\n";
+
 const NOT_MEASURED: &str = "Not measured yet. `make bench` fills this in.\n\n";
 
 /// The results files, and the pages to update.
@@ -38,7 +42,7 @@ pub(super) struct Arguments {
     /// Results files. Each part is taken from the newest run that has it.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// The folder that holds performance.md. Charts go to its subfolder performance.
+    /// The folder that holds performance.md. The single cases go to internals/results.md in it, and their charts to its subfolder performance.
     #[arg(long, value_name = "DIR", default_value = "docs")]
     into: PathBuf,
     /// Also write the headline figures between the marks of this file.
@@ -72,7 +76,7 @@ impl Chart {
     }
 
     fn link(&self) -> String {
-        format!("![{}](performance/{})\n\n", self.title, self.file)
+        format!("![{}](../performance/{})\n\n", self.title, self.file)
     }
 
     fn draw(&self, folder: &Path) -> Result<(), String> {
@@ -84,39 +88,57 @@ impl Chart {
 pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
     let mut runs = arguments.files.iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
     runs.sort_by_key(|run| run.at);
-    let sections = sections(&runs);
-    let text: String = sections.iter().map(|section| section.text.as_str()).collect();
-    update(&arguments.into.join("performance.md"), &text)?;
-    for chart in sections.iter().filter_map(|section| section.chart.as_ref()) {
-        chart.draw(&arguments.into.join("performance"))?;
-    }
+    update(&arguments.into.join("performance.md"), &overview(&runs))?;
+    write_details(&arguments.into, &details(&runs))?;
     arguments.readme.as_ref().map_or(Ok(()), |readme| update(readme, &summary(&runs)))
 }
 
-fn sections(runs: &[Results]) -> Vec<Section> {
-    let mut sections = vec![Section::text(format!("## Three nodes, two copies\n\n{}", comparison::THREE_NODES))];
-    sections.push(Section::text(format!(
-        "{}{}The following tables show a spread mesh with one worker.\n\n",
+/// The tables of the manual's page.
+fn overview(runs: &[Results]) -> String {
+    let sections = [
+        format!("## Three nodes, two copies\n\n{}", comparison::THREE_NODES),
         layouts::default_settings(runs),
-        layouts::fixed_layouts(runs)
-    )));
+        layouts::fixed_layouts(runs),
+        shortfalls(runs),
+        breadth::section(runs),
+        growth::section(runs),
+        queues::section(runs),
+        ordering::section(runs),
+        search::section(runs),
+        failover::section(newest(runs, |run| !run.failovers.is_empty())),
+        other_parts::sections(runs),
+        compression::section(runs),
+    ];
+    sections.concat()
+}
+
+/// The single cases behind the overview, and the machine of each run.
+fn details(runs: &[Results]) -> Vec<Section> {
+    let setup =
+        "A spread mesh with one worker, in the [set-up of three nodes](../performance.md#three-nodes-two-copies).";
+    let mut sections = vec![Section::text(format!("## Both ports\n\n{setup}\n\n"))];
     sections.extend(comparison::PORTS.map(|port| port.section(runs)));
     sections.extend([
         Section::text(comparison::latency_and_loading(runs)),
-        Section::text(shortfalls(runs)),
         comparison::data_types(newest_with(runs, data_types::PART)),
-        Section::text(breadth::section(runs)),
-        Section::text(growth::section(runs)),
-        Section::text(queues::section(runs)),
         Section::text(cross_range::section(runs)),
-        Section::text(ordering::section(runs)),
-        Section::text(search::section(runs)),
-        failover::section(newest(runs, |run| !run.failovers.is_empty())),
-        Section::text(other_parts::sections(runs)),
-        Section::text(compression::section(runs)),
         Section::text(other_parts::hardware(runs)),
     ]);
     sections
+}
+
+fn write_details(docs: &Path, sections: &[Section]) -> Result<(), String> {
+    let folder = docs.join("internals");
+    fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let path = folder.join("results.md");
+    let text: String = sections.iter().map(|section| section.text.as_str()).collect();
+    let page = format!("{DETAILS_HEADING}{}\n", text.trim_end());
+    fs::write(&path, page).map_err(|error| format!("{}: {error}", path.display()))?;
+    say(format_args!("updated {}", path.display()));
+    for chart in sections.iter().filter_map(|section| section.chart.as_ref()) {
+        chart.draw(&docs.join("performance"))?;
+    }
+    Ok(())
 }
 
 /// The README's table, and the time of a failover.
@@ -191,7 +213,8 @@ mod tests {
     }
 
     fn assert_page_has(runs: &[Results], expected: &[&str]) {
-        let page: String = sections(runs).into_iter().map(|section| section.text).collect();
+        let mut page = overview(runs);
+        page.extend(details(runs).into_iter().map(|section| section.text));
         expected.iter().for_each(|text| assert!(page.contains(text), "{text} is not in:\n{page}"));
     }
 

@@ -30,7 +30,7 @@ pub struct Descriptor {
     pub rdb_modules: &'static [ModuleId],
     /// The command that takes a key and replies with its length. A type without one can name `EXISTS`.
     pub length_command: &'static str,
-    /// How many more bytes an element of a large collection takes in keyval than in Valkey (docs/performance.md).
+    /// How many more bytes an element of a large collection takes in keyval than in Valkey (docs/internals/benchmarks.md).
     pub extra_element_bytes: u64,
     /// How the console shows it.
     pub view: View,
