@@ -256,9 +256,12 @@ fn every_referenced_document_exists() {
     let mut violations = Vec::new();
     for path in files.iter().filter(is_text) {
         let text = fs::read_to_string(path).expect("a readable file");
+        // The links of a report generator start at the page that it writes.
+        let is_generator = path.starts_with(root.join("crates/bench/src/report"));
+        let own_folder = if is_generator { &root.join("docs/internals") } else { path.parent().expect("a folder") };
         for word in text.split(|letter: char| !letter.is_alphanumeric() && !"./-_".contains(letter)) {
             let name = word.trim_end_matches('.');
-            let from = [path.parent().expect("a folder"), root, &root.join("docs")];
+            let from = [own_folder, root, &root.join("docs")];
             if name.ends_with(".md") && !from.iter().any(|folder| folder.join(name).exists()) {
                 violations.push(format!("{}: names {name}, which is not there", path.display()));
             }
