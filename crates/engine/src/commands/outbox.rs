@@ -131,8 +131,3 @@ pub(super) fn key_of_event(message: &Publication) -> Option<&[u8]> {
     let rest = message.channel.strip_prefix(b"__keyspace@")?;
     Some(&rest[rest.iter().position(|byte| *byte == b':')? + 1..])
 }
-
-/// Removes the notifications of one key from `messages`, and returns them.
-pub(super) fn take_events_of(key: &[u8], messages: &mut Vec<Publication>) -> Vec<Publication> {
-    messages.extract_if(.., |message| key_of_event(message) == Some(key)).collect()
-}

@@ -18,7 +18,7 @@ use super::pages::{FIRST_PAGE_ELEMENTS, Page};
 use super::placeholders::Base;
 use super::protocol::RangeStep;
 use crate::commands::groups::Locator;
-use crate::commands::outbox::{key_of_event, take_events_of};
+use crate::commands::outbox::key_of_event;
 use crate::commands::{Call, CallRules, ChangeLog, Txn};
 use crate::keyspace::{Amount, DiscardedKeyspace, Keyspace};
 
@@ -61,30 +61,28 @@ impl Executor<'_> {
         let of_keys = scratch.log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);
         let changed: BTreeSet<Bytes> = of_keys.map(Bytes::copy_from_slice).collect();
         let mut messages = scratch.log.outbox.take();
-        for key in changed {
-            let own = take_events_of(&key, &mut messages);
-            self.store(command, map, &key, &mut scratch, own)?;
+        for key in &changed {
+            // A changed key's own range sends its events, so that they keep their order. The first one sends all others too.
+            let is_of_another = |message: &Publication| {
+                key_of_event(message).is_some_and(|other| other != key && changed.contains(other))
+            };
+            let own = messages.extract_if(.., |message| !is_of_another(message)).collect();
+            self.store(command, map, key, &mut scratch, own)?;
         }
         self.publish(command, map, messages)?;
         self.discard(scratch)?;
         Ok(reply)
     }
 
-    /// Has notifications sent that accompany no change. Each key's own range sends its events, so that they keep their order.
+    /// Has the range of a command's first key send notifications that accompany no change.
     pub(super) fn publish(
         &self,
         command: Command<'_>,
         map: Locator<'_>,
         messages: Vec<Publication>,
     ) -> Result<(), Failure> {
-        let mut by_range: BTreeMap<RangeId, Vec<Publication>> = BTreeMap::new();
-        for message in messages {
-            if let Some(range) = key_of_event(&message).or(command.call.first_key()).map(|key| map.range_of(key)) {
-                by_range.entry(range).or_default().push(message);
-            }
-        }
-        let step = |(range, messages)| (range, RangeStep::Write { changes: Vec::new(), messages, needs_memory: false });
-        self.round(by_range.into_iter().map(step).collect()).map(drop)
+        let Some(key) = command.call.first_key().filter(|_| !messages.is_empty()) else { return Ok(()) };
+        self.reply(map.range_of(key), RangeStep::Write { changes: Vec::new(), messages, needs_memory: false }).map(drop)
     }
 
     pub(super) fn txn<'t>(&self, scratch: &'t mut Scratch, command: Command<'_>) -> Txn<'t> {

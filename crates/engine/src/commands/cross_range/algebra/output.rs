@@ -8,7 +8,6 @@ use super::read::Member;
 use super::reader::{Operands, Reader, bytes_of};
 use super::stop::Stop;
 use crate::commands::cross_range::gather::Scratch;
-use crate::commands::outbox::take_events_of;
 use crate::commands::{CommandError, Txn};
 use crate::keyspace::Kind;
 use crate::values::list::ListMut;
@@ -115,7 +114,7 @@ impl<'a> Effects<'a> {
             _ => {}
         }
         let Reader { executor, command, map, .. } = self.reader;
-        let messages = take_events_of(key, &mut self.messages);
+        let messages = std::mem::take(&mut self.messages);
         executor.store(*command, *map, key, &mut self.scratch, messages)?;
         executor.discard(self.scratch)?;
         Ok(Reply::Integer(len as i64))
