@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use keyval_messages::node::usage::{KeyTotals, Prefix};
 
-/// The rest of a name is one `*`.
+/// In a name with more segments, the last of these is a `*` for all the rest.
 const MAX_SEGMENTS: usize = 5;
 const MAX_SEGMENT_BYTES: usize = 40;
 
@@ -154,15 +154,17 @@ fn split(pattern: &[u8], depth: usize) -> Option<[&[u8]; 3]> {
 
 /// Appends a name with `*` for what looks like an id. It reads a bounded part of the name.
 fn push_pattern(mut name: &[u8], pattern: &mut Vec<u8>) {
-    for _ in 1..MAX_SEGMENTS {
+    for number in 1..=MAX_SEGMENTS {
         let Some(length) = name.iter().take(8 * MAX_SEGMENT_BYTES).position(is_separator) else {
             return push_segment(&name[..name.len().min(8 * MAX_SEGMENT_BYTES)], pattern);
         };
+        if number == MAX_SEGMENTS {
+            return pattern.push(b'*');
+        }
         push_segment(&name[..length], pattern);
         pattern.push(name[length]);
         name = &name[length + 1..];
     }
-    pattern.push(b'*');
 }
 
 fn push_segment(segment: &[u8], pattern: &mut Vec<u8>) {
