@@ -26,9 +26,11 @@ fn from_the_manual(start: &str) -> String {
 fn the_printed_commands_give_three_hosts_with_tls_a_password_and_a_backup_and_later_a_fourth() {
     let [create, add, renew] =
         ["--hosts", "--add", "--renew"].map(|action| from_the_manual(&format!("keyval init mesh {action}")));
+    // These hosts reach no object store.
+    let (create, _bucket) = create.split_once(" --backup ").expect("the manual names a backup target last");
     let script = format!(
         r#"fails() {{ if "$@" 2>&1; then exit 1; fi; }}
-        {create} > commands
+        {create} --backup /var/backups/keyval > commands
         fails keyval init mesh --check --wait 1s
         . ./commands
         echo '{{"key": "color", "value": "blue"}}' | keyval ctl import -

@@ -437,8 +437,10 @@ fn slot_maps_list_only_nodes_with_an_address() {
 }
 
 #[test]
-fn a_drone_that_heads_no_slot_is_listed_as_a_replica_of_every_primary() {
+fn without_fixed_roles_a_drone_that_heads_no_slot_is_listed_as_a_replica_of_every_primary() {
     let published = published(|_, dictionary| {
+        let level = keyval_types::FeatureLevel::PARTIAL_FAILURES;
+        *dictionary = Dictionary::bootstrap_at(level, MeshId(5), dictionary.settings.clone(), candidate(1, "[::1]"));
         let nodes = [(2, "head"), (3, "idle"), (4, "suspect"), (5, "draining")];
         for (number, host) in nodes {
             let standing = if host == "suspect" { MemberState::Suspect } else { MemberState::Up };

@@ -121,8 +121,9 @@ fn the_replies_have_the_fields_of_a_real_sentinel() {
         let expected = COMMON_FIELDS.split(' ').chain(own_fields.split(' ')).map(Reply::text);
         assert!(fields.iter().map(|(name, _)| name.clone()).eq(expected), "{command}: {fields:?}");
     }
-    let refusal = ask("SENTINEL failover x");
-    assert!(matches!(refusal, Reply::Error(why) if why.starts_with("ERR SENTINEL FAILOVER is not supported")));
+    assert_eq!(ask("SENTINEL failover x"), Reply::ok());
+    let refusal = ask("SENTINEL flushconfig");
+    assert!(matches!(refusal, Reply::Error(why) if why.starts_with("ERR SENTINEL FLUSHCONFIG is not supported")));
 }
 
 #[test]
