@@ -5,8 +5,10 @@
 //! some of its own heads to their other replicas, which may lend some of theirs in turn. That splits
 //! shards of which the absent drone has no copy, and moves no data.
 //!
-//! - Where that is not enough, the drone's own shards split too, once it has been away for longer
-//!   than a restart takes, and the plan no longer counts on it.
+//! - A shard that has all its replicas keeps them. After any move, the returning drone might fit
+//!   better elsewhere, and would need full copies there.
+//! - Where lending is not enough, the drone's own shards split too, once it has been away for
+//!   longer than a restart takes, and the plan no longer counts on it.
 //! - When the drone is back, the heads return and their shards merge again.
 //! - This is not replicated. A new commander balances the heads from where they are.
 
@@ -17,7 +19,7 @@ use keyval_types::{Instant, NodeId, RangeId, ShardId};
 
 use super::allowed_regroups::awaited_drones;
 use super::liveness::Liveness;
-use super::plan::Plan;
+use super::plan::{Plan, current_replicas};
 use super::restarts::restart_time;
 use crate::dictionary::Dictionary;
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
@@ -87,8 +89,8 @@ impl HeadSharing {
         self.lenders.get(&range).copied().filter(|_| self.absences.is_empty())
     }
 
-    /// Call this after each planning. Returns the targets that replace those of `plan`, unless its
-    /// shards are balanced enough as they are.
+    /// Call this after each planning. Returns the targets that replace those of `plan` while
+    /// drones are absent.
     pub fn share(&mut self, dictionary: &Dictionary, plan: &Plan) -> Option<Vec<Vec<NodeId>>> {
         self.is_active = false;
         if self.absences.is_empty() {
@@ -103,8 +105,9 @@ impl HeadSharing {
         }
         let sharded = dictionary.sharded_ranges();
         let mut targets = plan.plan.clone();
-        for (shard, _) in dictionary.ranges().take(sharded) {
-            targets[usize::from(shard.0)] = plan.of_shard(dictionary.shard_of(shard)).to_vec();
+        for (range, chain) in dictionary.ranges().take(sharded) {
+            let planned = plan.of_shard(dictionary.shard_of(range));
+            targets[usize::from(range.0)] = self.without_moves(dictionary, plan, chain, planned);
         }
         let planned = self.count_heads(plan.plan[..sharded].iter().filter_map(|target| target.first()));
         let total = planned.values().sum::<usize>().max(1);
@@ -115,12 +118,12 @@ impl HeadSharing {
             shares.get(&node).is_some_and(|share| count as f64 > *share as f64 * MAX_IMBALANCE)
         };
         if !self.count_heads(unshared.iter().flatten()).into_iter().any(is_overloaded) {
-            return None;
+            return Some(targets);
         }
         let drone =
             |(node, share): (&NodeId, &usize)| Drone { node: *node, weight: *share as u32, zone: String::new() };
         let hand_over = |spares_own_shards: bool| {
-            let present = self.possible_heads(dictionary, plan, &shares, spares_own_shards);
+            let present = self.possible_heads(dictionary, plan, &targets, &shares, spares_own_shards);
             let drones = shares.iter().map(drone).collect();
             placement::plan_hand_overs(&PlacementInput { factor: shares.len(), drones, present })
         };
@@ -136,7 +139,16 @@ impl HeadSharing {
             }
         }
         self.is_active = self.acting_heads(dictionary, &targets[..sharded]) != unshared;
-        self.is_active.then_some(targets)
+        Some(targets)
+    }
+
+    /// The planned target of a shard, or its present replicas if it needs no repair and no drain.
+    fn without_moves(&self, dictionary: &Dictionary, plan: &Plan, chain: &Chain, planned: &[NodeId]) -> Vec<NodeId> {
+        let present = current_replicas(dictionary, chain).holders;
+        let may_stay = |node: &NodeId| !self.is_absent(*node) && plan.eligible().iter().any(|it| it.node == *node);
+        let is_complete = present.len() == planned.len() && present.iter().all(may_stay);
+        let needs_copy = planned.iter().any(|node| !present.contains(node));
+        if is_complete && needs_copy && !self.names_absent(planned) { present } else { planned.to_vec() }
     }
 
     /// The drones that may head each sharded range, the present head first. A shard that must stay
@@ -145,6 +157,7 @@ impl HeadSharing {
         &self,
         dictionary: &Dictionary,
         plan: &Plan,
+        targets: &[Vec<NodeId>],
         shares: &Counts,
         spares_own_shards: bool,
     ) -> Vec<CurrentReplicas> {
@@ -155,8 +168,8 @@ impl HeadSharing {
             let shard = dictionary.shard_with(id);
             let ranges = shard.ranges();
             let head = chain.holders[0].node;
-            let target = plan.of_shard(id);
-            let mut nodes = if self.names_absent(target) { vec![head] } else { target.to_vec() };
+            let target = &targets[id.index()];
+            let mut nodes = if self.names_absent(target) { vec![head] } else { target.clone() };
             nodes.retain(|node| *node == head || !plan.avoidance.is_unreliable(*node));
             nodes.sort_by_key(|node| *node != head);
             if self.must_stay_whole(plan, id, chain, spares_own_shards) {

@@ -46,17 +46,44 @@ fn a_killed_drone_that_returns_gets_the_same_ranges_back() {
     }
 }
 
-/// Three drones with archives, and the two that hold the one shard, head first.
-fn packed() -> (TestMesh, Vec<u64>) {
+/// The others lend heads meanwhile, which splits their shards.
+#[test]
+fn only_the_shards_of_an_awaited_drone_are_copied_and_it_gets_them_back() {
+    for (count, seed) in [4, 5, 6, 8].into_iter().flat_map(|count| (0..4).map(move |seed| (count, seed))) {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let ids: Vec<u64> = (0..count).map(|_| random.r#gen()).collect();
+        let mut mesh = archiving_with_shards(&ids, Spread::Always, 128);
+        let victim = NodeId(ids[1]);
+        let before = copies(&mesh);
+        mesh.kill(victim.0);
+        for _ in 0..20 {
+            mesh.run(Duration::from_secs(1));
+            let mut added = copies(&mesh);
+            added.retain(|copy| !before.contains(copy) && !before.contains(&(copy.0, victim)));
+            assert_eq!(added, BTreeSet::new(), "{count} drones, seed {seed}");
+        }
+        mesh.restart(victim.0);
+        mesh.settle();
+        assert_eq!(copies(&mesh), before, "{count} drones, seed {seed}");
+    }
+}
+
+fn archiving_with_shards(ids: &[u64], spread: Spread, ranges: u16) -> TestMesh {
     let drone = |id| NodeDescriptor { archives: true, ..candidate(id, 1) };
-    let settings = MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() };
-    let dictionary = Dictionary::bootstrap(MeshId(7), settings, drone(1)).founded_with(Spread::Auto);
+    let settings = MeshSettings { ranges, factor: 2, ..MeshSettings::default() };
+    let dictionary = Dictionary::bootstrap(MeshId(7), settings, drone(ids[0])).founded_with(spread);
     let mut mesh = TestMesh::with_workers(dictionary, Some(1));
-    for id in [2, 3] {
+    for id in ids[1..].iter().copied() {
         mesh.start_as(drone(id));
-        mesh.ask_to_join(1, id, drone(id));
+        mesh.ask_to_join(ids[0], id, drone(id));
     }
     mesh.settle();
+    mesh
+}
+
+/// Three drones with archives, and the two that hold the one shard, head first.
+fn packed() -> (TestMesh, Vec<u64>) {
+    let mesh = archiving_with_shards(&[1, 2, 3], Spread::Auto, 16);
     let replicas = replicas(&mesh);
     assert_eq!(replicas.len(), 2);
     (mesh, replicas)
