@@ -70,6 +70,14 @@ impl PoorLinks {
         self.links.get(&link(one, other)).is_some_and(|symptom| !is_usable(*symptom)) && self.has_sound_majority()
     }
 
+    /// The round trip that was reported for a late or slow link, in milliseconds.
+    pub(crate) fn round_trip_ms(&self, one: NodeId, other: NodeId) -> Option<u32> {
+        match self.links.get(&link(one, other))? {
+            Some(LinkSymptom::Late(milliseconds) | LinkSymptom::Slow(milliseconds)) => Some(*milliseconds),
+            _ => None,
+        }
+    }
+
     /// Whether a node is cut off from the sound majority.
     pub fn is_isolated(&self, node: NodeId) -> bool {
         self.is_outsider(node, false)

@@ -90,6 +90,10 @@ impl Leadership {
             node.role == Role::Drone && stays && is_present
         });
         let better = candidates.map(|member| member.node.id).filter(|node| drawbacks(*node) < own);
-        better.min_by_key(|node| (self.asked.contains(node), liveness.links().is_unusable(me, *node), drawbacks(*node)))
+        let links = liveness.links();
+        // A hand-over has one failure timeout, so it is likelier to succeed over the faster link.
+        better.min_by_key(|node| {
+            (self.asked.contains(node), links.is_unusable(me, *node), drawbacks(*node), links.round_trip_ms(me, *node))
+        })
     }
 }
