@@ -30,9 +30,18 @@ pub(crate) struct DatabaseEncoder {
     pub gain: f64,
     /// How often the encoder was replaced by a better one.
     pub generation: u32,
+    /// The last generation that replaced an outgrown one. It tries all values before any is evicted.
+    pub required_generation: u32,
     sampled: Sampled,
     /// The codebooks of the earlier encoders, while values use them.
     earlier: Vec<Weak<Codebook>>,
+}
+
+impl DatabaseEncoder {
+    /// Whether the database has grown by half since its sample, and so may hold other kinds of values.
+    pub fn is_outgrown(&self, data_bytes: usize) -> bool {
+        data_bytes > self.sampled.data_bytes + self.sampled.data_bytes / 2
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -64,10 +73,11 @@ impl Encoders {
     }
 
     fn is_due(&self, now: &Sampled) -> bool {
-        let Some(DatabaseEncoder { sampled: last, .. }) = self.get(now.database) else { return true };
-        let has_grown_by_half = now.data_bytes > last.data_bytes + last.data_bytes / 2;
+        let Some(known) = self.get(now.database) else { return true };
+        let last = known.sampled;
         let has_turned_over = now.grown - last.grown > (now.data_bytes / TURNOVER_DIVISOR) as u64;
-        has_grown_by_half || now.at >= self.next_retraining && (has_turned_over || now.at >= last.at + MAX_AGE)
+        let is_stale = has_turned_over || now.at >= last.at + MAX_AGE;
+        known.is_outgrown(now.data_bytes) || now.at >= self.next_retraining && is_stale
     }
 
     pub fn begin_training(&mut self, sampled: Sampled) {
@@ -81,10 +91,12 @@ impl Encoders {
         let Some(sampled) = self.awaited.take() else { return };
         let Some(known) = self.databases.get_mut(&sampled.database) else {
             let encoder = encoder.expect("a first training has no encoder to keep");
-            let first = DatabaseEncoder { encoder, gain, generation: 0, sampled, earlier: Vec::new() };
+            let first =
+                DatabaseEncoder { encoder, gain, generation: 0, required_generation: 0, sampled, earlier: Vec::new() };
             self.databases.insert(sampled.database, first);
             return;
         };
+        let was_outgrown = known.is_outgrown(sampled.data_bytes);
         known.gain = gain;
         known.sampled = sampled;
         if let Some(encoder) = encoder {
@@ -92,6 +104,9 @@ impl Encoders {
             known.earlier.push(Arc::downgrade(known.encoder.codebook()));
             known.encoder = encoder;
             known.generation += 1;
+            if was_outgrown {
+                known.required_generation = known.generation;
+            }
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Stores that compress: before they evict or refuse, and with codebooks that a flush ends.
 
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
 use super::*;
 use crate::inspection::trim_flushed;
 use crate::store::compression::{advance, configure, finish_training, sizes, take_training};
@@ -47,6 +50,30 @@ fn writes_wait_for_compression_before_anything_is_evicted_or_refused() {
         assert_eq!(waits, 1, "once there is a codebook, the store's own steps keep up");
         assert_eq!(store(&mut mesh).keys(R), 4_000);
         assert!(store(&mut mesh).used_bytes() < MAX && sizes(store(&mut mesh)).plain > 2 * MAX);
+    }
+}
+
+/// A value that shrinks only with a codebook that has seen others of its kind.
+fn session(number: usize) -> String {
+    let mut random = ChaCha8Rng::seed_from_u64(number as u64 % 7);
+    let fields: String = (0..900).map(|_| char::from(random.gen_range(b'('..=b'~'))).collect();
+    format!("{number}{fields}")
+}
+
+#[test]
+fn writes_wait_for_a_new_codebook_when_values_of_another_kind_fill_the_node() {
+    for eviction in [Eviction::No, Eviction::Idlest] {
+        let mut mesh = mesh_with(eviction);
+        (0..900).for_each(|number| _ = set(&mut mesh, number));
+        tend(&mut mesh);
+        for number in 0..2_000 {
+            let ticket = mesh.submit(A, &format!("SET session{number} {}", session(number)));
+            if mesh.outcome(ticket).is_none() {
+                tend(&mut mesh);
+            }
+            assert!(mesh.ok(ticket), "{number}: {:?}", mesh.outcome(ticket));
+        }
+        assert_eq!(store(&mut mesh).keys(R), 2_900);
     }
 }
 

@@ -26,8 +26,9 @@ const REST_FACTOR: u32 = 8;
 /// round also finds the compressed keys that are hot, or whose codebook is retired.
 const FULL_ROUND_PAUSE: Duration = Duration::from_secs(10);
 
-/// The values of loaded ranges are tried again before anything is evicted, and writes may wait for that.
-/// If it frees too little, a large node goes on at leisure after about two seconds of work.
+/// The values of loaded ranges, and those of an outgrown codebook, are tried again before anything is
+/// evicted, and writes may wait for that. If it frees too little, a large node goes on at leisure after
+/// about two seconds of work.
 const MAX_FRUITLESS_RETRY_WORK: usize = 256 << 20;
 const RETRY_WORK_PER_FREED_BYTE: usize = 64;
 
@@ -50,7 +51,7 @@ pub(super) struct Pass {
     /// The bytes of the hot keys that this round has left plain.
     hot_bytes: BTreeMap<Scope, usize>,
     changed_bytes: usize,
-    /// The work on loaded ranges that has not paid for itself.
+    /// The work on such retries that has not paid for itself.
     fruitless_retry_work: usize,
     began: Option<Instant>,
     rests_until: Instant,
@@ -63,12 +64,23 @@ impl Pass {
     }
 
     /// About how many bytes of a range the walk has yet to try.
-    pub fn pending(&mut self, range: RangeId, keyspace: &Keyspace) -> usize {
+    pub fn pending(&mut self, range: RangeId, keyspace: &Keyspace, shared: &StoreContext) -> usize {
         let bytes = uncompressed_bytes(keyspace);
-        let provisional = provisional_bytes(keyspace).filter(|_| self.are_retries_worth_waiting_for());
         let left = self.left_bytes(range);
         *left = bytes.min(*left);
-        provisional.map_or(bytes - *left, |compressed| bytes + compressed)
+        let unseen = bytes - *left;
+        if self.needs_retry(range, keyspace, shared) && self.are_retries_worth_waiting_for() {
+            bytes + provisional_bytes(keyspace).unwrap_or(0)
+        } else {
+            unseen
+        }
+    }
+
+    /// Whether only a codebook that knew too little of the database has tried a range's values.
+    fn needs_retry(&self, range: RangeId, keyspace: &Keyspace, shared: &StoreContext) -> bool {
+        let known = shared.encoders.get(shared.groups.database_of(range));
+        let required = known.map_or(0, |known| known.required_generation);
+        provisional_bytes(keyspace).is_some() || self.visited[usize::from(range.0)].generation < required
     }
 
     fn are_retries_worth_waiting_for(&self) -> bool {
@@ -123,7 +135,7 @@ impl Pass {
     /// Returns whether the range is done.
     fn visit(&mut self, range: RangeId, keyspace: &mut Keyspace, survey: &Survey, shared: &StoreContext) -> bool {
         let goal = survey.goal(range, shared);
-        let is_pressing = goal == Goal::AllButHot && self.pending(range, keyspace) > 0;
+        let is_pressing = goal == Goal::AllButHot && self.pending(range, keyspace, shared) > 0;
         if survey.urgency() > Urgency::Relaxed && !is_pressing {
             return true;
         }
@@ -140,7 +152,7 @@ impl Pass {
         let bytes_before = keyspace.bytes();
         let spent_before = self.compressor.spent;
         let may_retry = goal == Goal::Idle || goal != Goal::Nothing && self.are_retries_worth_waiting_for();
-        let is_provisional = may_retry && provisional_bytes(keyspace).is_some();
+        let is_retry = may_retry && self.needs_retry(range, keyspace, shared);
         let visited = &mut self.visited[usize::from(range.0)];
         let generation = known.map_or(0, |known| known.generation);
         let (cursor, result) =
@@ -151,16 +163,16 @@ impl Pass {
         compressor.goal = goal;
         compressor.hot_bytes = hot_bytes;
         compressor.deferred_bytes = 0;
-        compressor.retries = is_provisional || goal == Goal::Idle && generation != visited.generation;
+        compressor.retries = is_retry || goal == Goal::Idle && generation != visited.generation;
         let is_full_round = compressor.retries || self.began >= Some(self.next_full_round);
-        compressor.skips_settled = goal == Goal::AllButHot && !is_provisional || goal == Goal::Idle && !is_full_round;
+        compressor.skips_settled = goal == Goal::AllButHot && !is_retry || goal == Goal::Idle && !is_full_round;
         if !compressor.retries {
             result.generation = visited.generation;
         }
         let is_done = compressor.step(encoder, keyspace, cursor);
         let after = uncompressed_bytes(keyspace);
         *spent_hot_bytes += hot_bytes - compressor.hot_bytes;
-        if is_provisional {
+        if is_retry {
             let earned = bytes_before.saturating_sub(keyspace.bytes()) * RETRY_WORK_PER_FREED_BYTE;
             let work = self.fruitless_retry_work + (compressor.spent - spent_before);
             self.fruitless_retry_work = work.saturating_sub(earned);
@@ -172,7 +184,7 @@ impl Pass {
         };
         if is_done {
             *visited = *result;
-            if is_provisional {
+            if is_retry {
                 finish_retry(keyspace);
             }
         }

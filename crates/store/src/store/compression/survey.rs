@@ -47,6 +47,8 @@ struct Share {
     used: f64,
     saved: f64,
     pending: f64,
+    /// The plain data of the databases whose codebooks are outgrown, and about to be trained again.
+    unsampled: f64,
 }
 
 impl Share {
@@ -64,7 +66,7 @@ impl Share {
     }
 
     fn is_lagging(&self) -> bool {
-        self.pending > self.limit * LAGGING_PART
+        self.pending.max(self.unsampled) > self.limit * LAGGING_PART
     }
 }
 
@@ -146,7 +148,7 @@ impl Survey {
             let sizes = Sizes::of(keyspace);
             database.data_bytes += keyspace.data_bytes();
             run.plain_bytes += keyspace.data_bytes().saturating_sub(sizes.plain);
-            run.pending += pass.pending(range.id(), keyspace);
+            run.pending += pass.pending(range.id(), keyspace, shared);
             run.sizes += sizes;
         }
         runs
@@ -157,11 +159,19 @@ impl Survey {
             return;
         }
         let database = shared.groups.database_of(run.first);
-        self.databases[database.number()].is_wanted = true;
-        let gain = shared.encoders.get(database).map(|known| known.gain);
+        let figures = &mut self.databases[database.number()];
+        figures.is_wanted = true;
+        let known = shared.encoders.get(database);
+        let is_outgrown = known.is_some_and(|known| known.is_outgrown(figures.data_bytes));
+        let gain = known.map(|known| known.gain);
         if self.mode == CompressionMode::Off {
             self.compressible_bytes += (run.plain_bytes as f64 * gain.unwrap_or(0.0)) as usize;
             return;
+        }
+        if is_outgrown {
+            for limit in shared.memory.policies().limits_of(run.first) {
+                self.shares[limit].unsampled += run.plain_bytes as f64;
+            }
         }
         let gain = gain.unwrap_or(ASSUMED_GAIN);
         if gain >= MIN_GAIN {
