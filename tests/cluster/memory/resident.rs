@@ -7,6 +7,7 @@ use crate::client::{Client, Reply};
 use crate::commands::cross_range::loads::write_all;
 use crate::memory::container::set_limit;
 use crate::mesh::{Mesh, Plan, until, until_every};
+use crate::values::Noise;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
@@ -108,10 +109,10 @@ fn a_node_evicts_or_refuses_before_it_outgrows_its_container() {
     let plan = plan.with("KEYVAL__MEMORY__MAX", "0B").with("KEYVAL__CLIENT__PARK", "30s");
     let mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__FAILURE_TIMEOUT", "500ms"));
     let client = &mut mesh.client(0);
-    let value = "v".repeat(20_000);
+    let value = Noise(20_000);
     let mut numbers = 0..10_000;
     until("status names the container as the reason for refusals", PATIENCE, || {
-        let refusal = numbers.find_map(|number| match client.ask(&["SET", &number.to_string(), &value]) {
+        let refusal = numbers.find_map(|number| match client.ask(&["SET", &number.to_string(), &value.to_string()]) {
             Ok(Reply::Simple(_)) => None,
             other => Some(format!("{other:?}")),
         });
@@ -122,7 +123,7 @@ fn a_node_evicts_or_refuses_before_it_outgrows_its_container() {
 
     write_all(client, ["CONFIG SET maxmemory-policy allkeys-lru".to_owned()]);
     for round in 0..20 {
-        write(client, &format!("{round}:"), 500, value.len());
+        write_all(client, (0..500).map(|number| format!("SET {round}:{number} {value}")));
         assert!(resident(&mesh, 0) < LIMIT, "{} MiB in round {round}", resident(&mesh, 0) / MIB);
     }
     assert!(mesh.info(0, "memory", "used_memory_dataset") > LIMIT / 2);

@@ -46,11 +46,11 @@ fn redis_exporter_reports_the_hit_rate_and_each_command() {
     until("the reads are counted", PATIENCE, || {
         (total("redis_keyspace_hits_total"), total("redis_keyspace_misses_total")) == (3.0, 2.0)
     });
+    assert_eq!(total(r#"redis_db_keys{db="db0"}"#), 1.0);
 
     let scrape = exporters[0].scrape();
     for (series, expected) in [
         ("redis_up", 1.0),
-        (r#"redis_db_keys{db="db0"}"#, 1.0),
         (r#"redis_commands_total{cmd="get"}"#, 5.0),
         (r#"redis_commands_failed_calls_total{cmd="lpush"}"#, 1.0),
         (r#"redis_errors_total{err="WRONGTYPE"}"#, 1.0),
