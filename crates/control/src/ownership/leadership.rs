@@ -64,7 +64,10 @@ impl Leadership {
     }
 
     fn note_absent_nodes(&mut self, now: Instant, me: NodeId, dictionary: &Dictionary, liveness: &Liveness) {
-        self.absent.retain(|node, until| now < *until && liveness.is_doubted(me, *node));
+        // A node whose answers are only late is not reconnecting.
+        let is_unreached =
+            |node: NodeId| liveness.is_doubted(me, node) && liveness.links().round_trip_ms(me, node).is_none();
+        self.absent.retain(|node, until| now < *until && is_unreached(*node));
         let nodes = || dictionary.roster.keys().copied();
         let is_absent = |node: &NodeId| nodes().all(|other| other == *node || liveness.is_doubted(other, *node));
         let until = now + reconnect_time(&dictionary.settings.timing);
