@@ -163,11 +163,11 @@ impl ConnectionTable {
         let links = read(&self.links);
         let Some(links) = links.get(&peer) else { return };
         for outbox in links.of_workers.values().chain([&links.lanes.data]) {
-            let Some(count) = outbox.count_keepalive() else { continue };
-            let is_padded = count < PADDED_KEEPALIVES || count.is_multiple_of(PADDED_KEEPALIVES);
-            let padding = if is_padded { Bytes::from_static(&PADDING) } else { Bytes::new() };
-            // A queue that is full has other frames to deliver.
-            let _ = push(outbox, &NodeMessage::KeepAlive(padding));
+            outbox.push_keepalive(|count, bytes| {
+                let is_padded = count < PADDED_KEEPALIVES || count.is_multiple_of(PADDED_KEEPALIVES);
+                let padding = if is_padded { Bytes::from_static(&PADDING) } else { Bytes::new() };
+                envelope::push(&NodeMessage::KeepAlive(padding), bytes)
+            });
         }
     }
 

@@ -256,17 +256,25 @@ impl Outbox {
         }
     }
 
-    /// Whether the connection was used for more than control frames since the last call.
+    /// Whether the connection was used for more than control frames since the last call. It never waits, and leaves the
+    /// answer to a later call if the queue is locked.
     pub fn take_use(&self) -> bool {
-        std::mem::take(&mut self.lock().is_used)
+        self.state.try_lock().is_ok_and(|mut state| std::mem::take(&mut state.is_used))
     }
 
-    /// Counts a keepalive, and returns how many the connection has had before. None if it is not up.
-    pub fn count_keepalive(&self) -> Option<u64> {
-        let mut state = self.lock();
-        let before = state.keepalives;
+    /// Queues a keepalive if the connection is up. `encode` is told how many the connection has had before.
+    ///
+    /// A locked or full queue has other frames to deliver, and gets none. A worker holds the lock for as long as it
+    /// encodes a large value, and the control thread would send no heartbeat while it waited.
+    pub fn push_keepalive(&self, encode: impl FnOnce(u64, &mut BytesMut) -> Result<(), FrameError>) {
+        let Ok(mut state) = self.state.try_lock() else { return };
+        if state.link != LinkState::Up {
+            return;
+        }
+        let count = state.keepalives;
         state.keepalives += 1;
-        (state.link == LinkState::Up).then_some(before)
+        let _ = state.push(FrameKind::Control, |bytes| encode(count, bytes), self.limits);
+        wake_waiter(state);
     }
 
     /// Queues a frame. Without a connection, `encode` is not called. After an error, no byte of the frame will be sent.
@@ -449,6 +457,18 @@ mod tests {
         assert_eq!(outbox.take_now(&mut buffer), Some(Taken::Frames));
         assert_eq!(buffer.bytes().len(), 51);
         assert_eq!(push(&outbox, 1, FrameKind::Control), Ok(()));
+    }
+
+    #[test]
+    fn the_control_thread_does_not_wait_for_a_frame_that_is_being_encoded() {
+        let outbox = outbox(LinkState::Up);
+        let pushed = outbox.push(FrameKind::Chain, |_| {
+            outbox.push_keepalive(|_, _| panic!("the queue is locked"));
+            assert!(!outbox.take_use());
+            Ok(())
+        });
+        assert_eq!(pushed, Ok(()));
+        assert!(outbox.take_use());
     }
 
     #[test]
