@@ -286,9 +286,8 @@ pub struct Election {
     leaderless_since: Option<Instant>,
     /// On a witness: how many candidates it has refused, since it last had a commander, because their logs were older than its own.
     outdated_candidates: u32,
-    /// For each candidate that has requested a pre-vote since the commander last changed: the term that it campaigns for, and this node's
-    /// priority at the time.
-    pre_vote_priorities: BTreeMap<NodeId, (Term, i64)>,
+    /// The candidates that had enough priority at a pre-vote since the commander last changed, and the terms that they campaign for.
+    accepted_candidates: BTreeMap<NodeId, Term>,
     /// The state that was last published.
     published: Option<Arc<Published>>,
     /// Why the process must exit. Once this is set, all inputs are ignored.
@@ -370,7 +369,7 @@ impl Election {
             last_leader_term: 0,
             leaderless_since: Some(now.instant),
             outdated_candidates: 0,
-            pre_vote_priorities: BTreeMap::new(),
+            accepted_candidates: BTreeMap::new(),
             published: None,
             exit_reason,
             removed: false,
@@ -491,7 +490,7 @@ impl Election {
         let kind = message.kind;
         let of_this_term = message.term.0 == self.node.raft.term;
         if kind == MessageKind::RequestVoteResponse {
-            self.timer.on_vote_response(now, message.term);
+            self.on_vote_response(now, from, &message);
         }
         let is_vote_request = self.prepare_vote(from, &message);
         let message = convert::message_in(from, self.me(), message);

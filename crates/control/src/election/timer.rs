@@ -17,6 +17,7 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use keyval_messages::election::ElectionMessage;
 use keyval_types::{Instant, NodeId, Term, Timing};
 
 /// The number of raft-rs ticks in one failure timeout.
@@ -44,6 +45,8 @@ pub(super) struct ElectionTimer {
     allowance: u64,
     /// The term and the time of this node's last request for votes, since it last had a commander.
     votes_requested: Option<(Term, Instant)>,
+    /// The nodes that have granted that request.
+    votes: BTreeSet<NodeId>,
     /// How long the latest response to that request has taken, which includes the voter's sync.
     vote_delay: Duration,
     /// The reachable roster members. Empty until the failure detector (`heartbeat`) first reports them.
@@ -58,6 +61,7 @@ impl ElectionTimer {
             timeout_ticks: 0,
             allowance: 0,
             votes_requested: None,
+            votes: BTreeSet::new(),
             vote_delay: Duration::ZERO,
             reachable: BTreeSet::new(),
         };
@@ -72,13 +76,20 @@ impl ElectionTimer {
 
     pub(super) fn on_votes_requested(&mut self, now: Instant, term: Term) {
         self.votes_requested = Some((term, now));
+        self.votes.clear();
     }
 
-    /// Measures a voter's delay, also if the election has timed out meanwhile.
-    pub(super) fn on_vote_response(&mut self, now: Instant, term: Term) {
-        if let Some((_, requested)) = self.votes_requested.filter(|(requested_in, _)| *requested_in == term) {
+    /// Records a voter's delay and its vote, also if the election has timed out meanwhile.
+    pub(super) fn on_vote_response(&mut self, now: Instant, from: NodeId, response: &ElectionMessage) {
+        if let Some((_, requested)) = self.votes_requested.filter(|(term, _)| *term == response.term) {
             self.vote_delay = now.since(requested);
+            self.votes.extend((!response.reject).then_some(from));
         }
+    }
+
+    /// The other nodes that have voted for this one, if it has campaigned in `term` and has known no commander since.
+    pub(super) fn votes_in(&self, term: Term) -> Option<&BTreeSet<NodeId>> {
+        self.votes_requested.filter(|(requested_in, _)| *requested_in == term).map(|_| &self.votes)
     }
 
     /// Extends the current election's timeout if this node's disk or a voter's is slow. Returns whether it has.

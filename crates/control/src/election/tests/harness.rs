@@ -27,6 +27,10 @@ pub struct Node {
     pub incarnation: u64,
     /// The longest time that a disk sync takes, in milliseconds.
     pub disk_ms: u64,
+    /// Whether every sync takes that long, and waits for the one before it.
+    pub is_disk_steady: bool,
+    /// When the last sync of a steady disk starts.
+    sync_start: u64,
     /// By how many parts per million the clock runs too fast.
     pub drift: i64,
     offset: u64,
@@ -203,6 +207,8 @@ impl Cluster {
                 role,
                 incarnation: 0,
                 disk_ms: 1,
+                is_disk_steady: false,
+                sync_start: 0,
                 drift: 0,
                 offset,
                 paused: false,
@@ -366,11 +372,17 @@ impl Cluster {
 
     fn persist(&mut self, node: NodeId, save: JournalWrite) {
         let longest = self.nodes[&node].disk_ms * 1_000;
-        let took = self.rng.gen_range(longest / 4..=longest) * 1_000;
+        let mut end = self.now + self.rng.gen_range(longest / 4..=longest) * 1_000;
         let state = self.nodes.get_mut(&node).unwrap();
+        if state.is_disk_steady {
+            if state.sync_start < self.now {
+                state.sync_start = self.now.max(state.sync_start + state.disk_ms * MS);
+            }
+            end = state.sync_start + state.disk_ms * MS;
+        }
         let (number, incarnation) = (save.number, state.incarnation);
         state.queue.push_back(save);
-        self.schedule(self.now + took, SimEvent::Synced(node, incarnation, number));
+        self.schedule(end, SimEvent::Synced(node, incarnation, number));
     }
 
     /// Asserts that a message depends only on durable state, then schedules its delivery unless it is lost.

@@ -7,3 +7,4 @@ mod faults;
 mod harness;
 mod pitfalls;
 mod roster;
+mod slow_disks;
