@@ -80,7 +80,11 @@ impl Leadership {
             let others = dictionary.roster.keys().filter(|other| **other != node && !self.absent.contains_key(other));
             (others.filter(|other| liveness.is_doubted(node, **other)).count(), liveness.is_slow(node))
         };
-        let own = drawbacks(me);
+        let mut own = drawbacks(me);
+        // If every majority needs this node, commits wait for its disk whoever commands, and so does the election.
+        if !has_majority_without(me, published, liveness) {
+            own.1 = liveness.links().is_slow(me);
+        }
         if own == (0, false) {
             return None;
         }
@@ -99,4 +103,11 @@ impl Leadership {
             (self.asked.contains(node), links.is_unusable(me, *node), drawbacks(*node), links.round_trip_ms(me, *node))
         })
     }
+}
+
+fn has_majority_without(me: NodeId, published: &Published, liveness: &Liveness) -> bool {
+    let voters = &published.seats.voters;
+    let others = voters.iter().filter(|voter| **voter != me).filter_map(|voter| published.dictionary.member(*voter));
+    others.filter(|member| liveness.is_confirmed_alive(member.node.id, member.node.incarnation)).count()
+        > voters.len() / 2
 }

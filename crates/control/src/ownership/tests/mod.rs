@@ -8,6 +8,7 @@ mod large;
 mod room;
 mod settings;
 mod shards;
+mod slow_disks;
 mod stops;
 mod successor;
 pub(crate) mod test_mesh;
