@@ -544,6 +544,21 @@ fn a_step_builds_a_bounded_amount_of_aggregate_replies_even_for_its_own_node() {
 }
 
 #[test]
+fn the_replies_of_a_step_follow_the_memory_for_clients() {
+    let mut mesh = TestMesh::with_limits(2, 2, unthrottled()).chained(&[A, B]);
+    mesh.submit(A, &format!("SET k {}", "v".repeat(600_000)));
+    mesh.deliver();
+    for (client_mib, expected) in [(32, 4), (2_048, 28), (1, 2)] {
+        crate::store::upkeep::limit_replies(&mut mesh.nodes.get_mut(&A).unwrap().store, client_mib << 20);
+        let ticket = mesh.tickets;
+        mesh.tickets += 40;
+        mesh.step(A, Input::Batch { ticket, from: B, requests: ["GET k"; 40].map(request).into() });
+        let served = (0..40).filter(|place| matches!(mesh.outcome(ticket + place), Some(Outcome::Replied(_))));
+        assert_eq!(served.count(), expected, "{client_mib} MiB");
+    }
+}
+
+#[test]
 fn a_step_assembles_a_bounded_amount_of_block_strings_and_shares_plain_ones() {
     let mut mesh = TestMesh::with_limits(1, 1, Limits { read_a_step: 200, ..unthrottled() }).chained(&[A]);
     for (write, is_shared) in [(format!("SET k {}", "v".repeat(50_000)), true), ("APPEND k v".into(), false)] {
