@@ -265,8 +265,10 @@ impl Transaction {
     /// How an attempt begins (guards T18 and T21). None if there is no memory for its coroutine.
     fn first_phase(&self, id: AttemptId, dictionary: Arc<Dictionary>, links: &mut Links) -> Option<Phase> {
         let may_skip_steps = !self.has_started && self.writes();
+        // A prepare's results exist only in its reply, so a blocking pop could lose its element (guard G37).
         if may_skip_steps
             && !self.has_script
+            && !self.members.iter().any(Member::is_pop)
             && let Some(division) = links.divide(self.members.iter().map(|member| &member.request), false)
             && let Some(commit) = Commit::of_commands((self.number, id), links.groups(), (division, None), links)
         {
