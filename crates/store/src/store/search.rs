@@ -255,7 +255,9 @@ impl Store {
         let keys = WorkerKeys { replica_of: &|range| self.replicas.range(range), wall_ms: now.wall_ms };
         let indexes = &mut self.shared.indexes;
         if std::mem::take(&mut indexes.may_lack_ranges) {
-            indexes.enroll(self.replicas.ranges().map(|replica| replica.id()));
+            // A spare copy must not count toward the memory limit, as its index would.
+            let members = self.replicas.ranges().filter(|replica| !replica.replication.is_spare_copy());
+            indexes.enroll(members.map(|replica| replica.id()));
         }
         indexes.drain(keys, budget);
         if indexes.queued() > 0 {
