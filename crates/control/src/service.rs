@@ -122,6 +122,12 @@ impl ServiceMonitor {
         }
         let (began, before) = self.failures.front()?;
         let (latest, _) = self.failures.back()?;
+        // Each failure has taken time too, so two rounds of them without a success between are enough.
+        let unrelieved = self.failures.iter().find(|(_, then)| then.served == self.totals.served);
+        if unrelieved.is_some_and(|(first, _)| latest.since(*first) >= limit / 2 && now.since(*first) >= limit * 3 / 4)
+        {
+            return Some(HealthProblem::FailingCommands { is_total: true });
+        }
         let served = self.totals.served.saturating_sub(before.served);
         let failed = self.totals.failed - before.failed;
         let keeps_failing = latest.since(*began) >= limit && failed * SUCCESSES_PER_FAILURE >= served;
@@ -232,6 +238,11 @@ mod tests {
     fn commands_must_keep_failing_and_be_a_tenth_of_all() {
         assert_eq!(problem_after(&[(1_000, 9, 500), (1_500, 9, 900), (4_000, 9, 900)]), None, "one burst");
         assert_eq!(problem_after(&[(1_000, 9, 1), (3_500, 9, 2)]), failing(true));
+        assert_eq!(
+            problem_after(&[(1_000, 5, 1), (4_000, 9, 2), (5_500, 9, 3)]),
+            failing(true),
+            "since the last success"
+        );
         assert_eq!(problem_after(&[(1_000, 9, 1), (3_500, 12, 2)]), failing(false));
         assert_eq!(problem_after(&[(1_000, 9, 1), (3_500, 900, 2)]), None);
         assert_eq!(problem_after(&[(1_000, 9, 1), (3_500, 9, 2), (7_500, 9, 2)]), None, "it has ended");
