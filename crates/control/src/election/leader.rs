@@ -56,6 +56,8 @@ pub(super) struct LeaderState {
     stopping_since: Instant,
     /// The target and the deadline of the leadership transfer in progress.
     transfer: Option<(NodeId, Instant)>,
+    /// Whether that deadline has been put off, which happens at most once.
+    is_transfer_extended: bool,
     /// When the leader's periodic work (heartbeats, quorum check, snapshot retries) runs next.
     next_heartbeat: Instant,
     /// When the last heartbeat was broadcast.
@@ -100,6 +102,7 @@ impl Election {
             stopping: Vec::new(),
             stopping_since: now,
             transfer: None,
+            is_transfer_extended: false,
             next_heartbeat: now + self.pace().heartbeat_interval(),
             // raft-rs broadcasts an append as soon as it wins the election.
             last_broadcast: now,
@@ -289,6 +292,12 @@ impl Election {
     }
 
     pub(super) fn on_step_down(&mut self, now: Instant, to: Option<NodeId>, effects: &mut Vec<Effect>) {
+        if let Some(learner) = to.filter(|to| self.storage().seats().learners.contains(to)) {
+            if let Some(change) = self.seat_for_successor(now, learner) {
+                self.propose_membership_change(&change);
+            }
+            return;
+        }
         let outcome = if self.is_leader() {
             self.successor(now, &self.timing(), to)
         } else {
@@ -298,6 +307,20 @@ impl Election {
             Ok(to) => self.hand_over(now, to),
             Err(why) => self.note(EventKind::Noticed, Some(self.me()), format!("cannot hand over: {why}"), effects),
         }
+    }
+
+    /// The change by which a learner that should take over gets the vote of a silent node, without the usual wait.
+    fn seat_for_successor(&self, now: Instant, learner: NodeId) -> Option<MembershipChange> {
+        let leader_state = self.leader_state.as_ref().filter(|it| it.transfer.is_none())?;
+        let (seats, timing) = (self.storage().seats(), self.timing());
+        let status = |node: NodeId| self.node_status(node, leader_state, now, &timing);
+        let is_settled = self.is_commanding() && seats.outgoing.is_empty() && !self.node.raft.has_pending_conf();
+        let successor = status(learner);
+        let is_ready = successor.live && successor.caught_up && !successor.witness;
+        let silent = seats.voters.iter().copied().find(|node| !status(*node).reachable && !status(*node).wanted)?;
+        let why = format!("{silent} is unreachable, and {learner} is to take over as the commander");
+        let change = MembershipChange { voters: vec![learner], learners: vec![silent], why, ..Default::default() };
+        (is_settled && is_ready).then_some(change)
     }
 
     /// Picks the target of a leadership transfer: `wanted` if it is eligible, or by default the eligible voter with the longest log.
@@ -335,21 +358,30 @@ impl Election {
         let until = now + self.timing().failure_timeout;
         if let Some(leader_state) = &mut self.leader_state {
             leader_state.transfer = Some((to, until));
+            leader_state.is_transfer_extended = false;
             self.node.transfer_leader(to.0);
         }
     }
 
     fn end_hand_over(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let timing = self.timing();
         let Some(leader_state) = &mut self.leader_state else { return };
         let Some((to, _)) = leader_state.transfer.take_if(|(_, until)| now >= *until) else { return };
         let raft = &mut self.node.raft;
-        raft.abort_leader_transfer();
-        // Over a slow link, the acknowledgement of the last entry may never arrive before the next
-        // one is appended. The successor gets `TimeoutNow` after all entries, so it can win the vote.
         let last = raft.raft_log.last_index();
-        if raft.prs().get(to.0).is_some_and(|progress| progress.matched < last && progress.next_idx > last) {
-            raft.send_timeout_now(to.0);
+        let (matched, next) = raft.prs().get(to.0).map_or((0, 0), |progress| (progress.matched, progress.next_idx));
+        if next > last && !std::mem::replace(&mut leader_state.is_transfer_extended, true) {
+            // Over a slow link, the acknowledgement of the last entry may still be on its way. The successor gets
+            // `TimeoutNow` after all entries, so it can win the vote, unless another entry reaches the voters first.
+            if matched < last {
+                raft.send_timeout_now(to.0);
+            }
+            if leader_state.is_heard(to, now, &timing) {
+                leader_state.transfer = Some((to, now + timing.failure_timeout));
+                return;
+            }
         }
+        raft.abort_leader_transfer();
         let text = format!("{} did not take over in time; this node remains the commander for now", self.name(to));
         self.note(EventKind::Noticed, Some(to), text, effects);
     }

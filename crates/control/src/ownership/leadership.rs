@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::ownership::Role;
+use keyval_messages::election::Membership;
+use keyval_messages::ownership::{Member, Role};
 use keyval_types::{Instant, NodeId};
 
 use super::liveness::Liveness;
@@ -55,7 +56,12 @@ impl Leadership {
         if now.since(*self.outdone_since.get_or_insert(now)) < patience {
             return None;
         }
-        self.outdone_since = Some(now);
+        // A learner gets a vote first, and is asked again soon.
+        let is_voter = published.seats.voters.contains(&better);
+        self.outdone_since = Some(if is_voter { now } else { now - patience * 3 / 4 });
+        if !is_voter {
+            return Some(better);
+        }
         if self.asked.contains(&better) {
             self.asked.clear();
         }
@@ -64,9 +70,11 @@ impl Leadership {
     }
 
     fn note_absent_nodes(&mut self, now: Instant, me: NodeId, dictionary: &Dictionary, liveness: &Liveness) {
-        // A node whose answers are only late is not reconnecting.
-        let is_unreached =
-            |node: NodeId| liveness.is_doubted(me, node) && liveness.links().round_trip_ms(me, node).is_none();
+        // A node whose answers are only late is not reconnecting, nor is one whose link is reported as broken.
+        let links = liveness.links();
+        let is_unreached = |node: NodeId| {
+            liveness.is_doubted(me, node) && links.round_trip_ms(me, node).is_none() && !links.is_unusable(me, node)
+        };
         self.absent.retain(|node, until| now < *until && is_unreached(*node));
         let nodes = || dictionary.roster.keys().copied();
         let is_absent = |node: &NodeId| nodes().all(|other| other == *node || liveness.is_doubted(other, *node));
@@ -88,12 +96,17 @@ impl Leadership {
         if own == (0, false) {
             return None;
         }
-        let voters = published.seats.voters.iter().filter_map(|voter| dictionary.member(*voter));
-        let candidates = voters.filter(|member| {
+        let Membership { voters, learners, .. } = &published.seats;
+        let is_alive = |member: &Member| liveness.is_confirmed_alive(member.node.id, member.node.incarnation);
+        // Only a learner can take over if the other voters are silent or witnesses.
+        let others = || voters.iter().filter(|voter| **voter != me).filter_map(|voter| dictionary.member(*voter));
+        let needs_learner = others().all(|member| member.node.role == Role::Witness || !is_alive(member))
+            && others().any(|member| !is_alive(member));
+        let seats = if needs_learner { learners } else { voters };
+        let candidates = seats.iter().filter_map(|node| dictionary.member(*node)).filter(|member| {
             let node = &member.node;
             let stays = !member.drains && !dictionary.is_stopping(node.id);
-            let is_present =
-                liveness.is_confirmed_alive(node.id, node.incarnation) && !self.absent.contains_key(&node.id);
+            let is_present = is_alive(member) && !self.absent.contains_key(&node.id);
             node.role == Role::Drone && stays && is_present
         });
         let better = candidates.map(|member| member.node.id).filter(|node| drawbacks(*node) < own);

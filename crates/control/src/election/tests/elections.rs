@@ -470,6 +470,26 @@ fn a_transfer_to_a_crashed_node_is_aborted() {
 }
 
 #[test]
+fn a_learner_that_should_take_over_gets_the_vote_of_a_silent_node() {
+    let mut cluster = Cluster::of(3, 4);
+    let commander = cluster.commander().unwrap();
+    let seats = cluster.published(commander).seats.clone();
+    let (learner, other) = (seats.learners[0], *seats.voters.iter().find(|node| node.0 != commander).unwrap());
+    let votes = |cluster: &Cluster| cluster.published(commander).seats.is_voter(learner);
+    cluster.step(id(commander), Input::StepDown { to: Some(learner) });
+    cluster.run(100);
+    assert!(!votes(&cluster), "all voters respond");
+
+    cluster.crash(other.0);
+    cluster.run(2 * cluster.failure_timeout_ms());
+    cluster.step(id(commander), Input::StepDown { to: Some(learner) });
+    cluster.run(200);
+    assert!(votes(&cluster) && !cluster.published(commander).seats.is_voter(other));
+    cluster.step(id(commander), Input::StepDown { to: Some(learner) });
+    cluster.wait("it is the commander", |cluster| cluster.commander() == Some(learner.0));
+}
+
+#[test]
 fn a_commander_with_a_slow_disk_hands_over() {
     let mut cluster = Cluster::of(4, 3);
     let commander = cluster.commander().unwrap();
