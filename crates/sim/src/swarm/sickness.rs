@@ -181,6 +181,9 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Si
     }
     while world.now() < end && world.checkers.violation().is_none() {
         for observer in &mut observers {
+            if sickness == Sickness::FlappingLink {
+                observer.has_faulty_link = leads_to_head(world, observer.host, (victim, others[0]));
+            }
             observer.poll(world, timeout);
             observer.check(world, bounds, can_hold_copies && observer.host != victim);
         }
@@ -195,6 +198,14 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Si
         let is_done = |outcome| matches!(outcome, Some(RequestOutcome::Reply(Reply::Simple(_))));
         world.until_each(timeout, PATIENCE, |world| is_done(recovery::ask(world, &["FLUSHALL"])));
     }
+}
+
+/// Whether `from` is at one end of a link, and the node at the other end heads a range.
+fn leads_to_head(world: &World, from: Host, (one, other): (Host, Host)) -> bool {
+    let Some(dictionary) = world.newest_dictionary().filter(|_| from == one || from == other) else { return false };
+    let peer = if from == one { other } else { one };
+    let mut heads = dictionary.drones().filter(|member| dictionary.replica_counts(member.node.id).headed > 0);
+    heads.any(|member| world.host(&member.node.name) == Some(peer))
 }
 
 /// The longest sync of an episode. Zero if no disk is slow.

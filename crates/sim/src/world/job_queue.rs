@@ -313,9 +313,11 @@ impl World {
                 self.job_queue.delivered += 1;
                 self.report_queue_event(|end| QueueEvent::Popped(element, start, end));
             }
-            // On every route a pop asks for its lost result until `RECALL_WINDOW` ends, unless its range has lost all replicas.
+            // On every route a pop asks for its lost result until `RECALL_WINDOW` ends, unless its range has lost all replicas,
+            // or its node is declared dead, whose replies the heads forget (guard G29).
             Some(Reply::Error(text)) if text.starts_with("UNCERTAIN") => {
-                if now < began_at + RECALL_WINDOW && self.job_queue.restarts == restarts {
+                if now < began_at + RECALL_WINDOW && self.job_queue.restarts == restarts && !self.is_on_dead_node(index)
+                {
                     let what = format!("a pop was given up after {:?}: {text}", now.since(began_at));
                     self.checkers.violate(self.queue.now(), "patient_pops", what);
                 }
@@ -325,6 +327,12 @@ impl World {
             Some(Reply::NullArray) | None => {}
             Some(other) => self.checkers.violate(self.queue.now(), "pops", format!("a pop returned {other:?}")),
         }
+    }
+
+    fn is_on_dead_node(&self, index: usize) -> bool {
+        let host = self.job_queue.consumers[index].connection.map(|connection| connection.host);
+        let me = host.and_then(|host| self.places[host.0].node.as_ref()).map(|node| node.me());
+        me.zip(self.newest_dictionary()).is_some_and(|((id, incarnation), newest)| newest.is_dead(id, incarnation))
     }
 
     /// Abandons a consumer's pop because its node has stopped, and reports it as unknown if it may have taken an element.
