@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use keyval_client::{Client, ClientError, SlotMap, cluster_addresses};
+use keyval_client::{Client, ClientError, LOADER_NAME, SlotMap, cluster_addresses};
 use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Nodes};
 use keyval_types::{Database, Slot};
@@ -143,6 +143,11 @@ impl<'a> Heads<'a> {
 
     fn connect(&self, address: &str) -> Result<Client, Outcome> {
         let mut client = self.connection.connect_options().connect(address).map_err(Outcome::NotApplied)?;
+        // The user may lack the permission for a name.
+        match client.call(&["CLIENT", "SETNAME", LOADER_NAME]) {
+            Ok(_) | Err(ClientError::Refused(_)) => {}
+            Err(error) => return Err(Outcome::NotApplied(error)),
+        }
         if self.database != Database::ZERO {
             client.call(&["SELECT", &self.database.to_string()]).map_err(|error| match error {
                 ClientError::Refused(_) => Outcome::Refused(error),

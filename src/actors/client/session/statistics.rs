@@ -17,6 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keyval_client::LOADER_NAME;
 use keyval_control::incidents::Sample;
 use keyval_dispatch::statistics::{CommandId, LatencyEvent, LogEntry, Outcome, ReplyKind};
 use keyval_dispatch::view::PortKind;
@@ -114,7 +115,7 @@ impl Statistics {
     fn count(&self, id: CommandId, outcome: Outcome, calls: u64, nanos: u64) {
         let activity = self.worker.activity();
         activity.count(id, outcome, calls, nanos);
-        if self.is_on_cluster_port && outcome != Outcome::Rejected {
+        if self.is_on_cluster_port && outcome != Outcome::Rejected && self.client_name != LOADER_NAME {
             activity.count_on_cluster_port(id, calls);
         }
     }

@@ -198,6 +198,21 @@ fn no_role_changes_while_a_mesh_spreads_for_its_cluster_clients() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
+fn a_mesh_does_not_spread_for_its_own_loader() {
+    let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
+    until_packed(&mesh);
+    let mut client = connect(&mesh.nodes[mesh.holders(0, "a")[0]].cluster, 0);
+    assert_eq!(ask(&mut client, &format!("CLIENT SETNAME {}", keyval_client::LOADER_NAME)), "OK");
+    let began = std::time::Instant::now();
+    until("a cluster client would have spread the mesh", 3 * PATIENCE, || {
+        (0..200).for_each(|_| _ = ask(&mut client, "GET a"));
+        began.elapsed().as_secs() >= 45
+    });
+    assert_eq!(mesh.ctl(0, &["status"]).expect("a status")["shards"]["packed"], true);
+}
+
+#[test]
 fn a_replica_port_answers_for_its_primary() {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);
