@@ -18,6 +18,3 @@ pub use secret::{password_from_environment, password_or_file, read_optional_secr
 pub use slot_map::{ConnectOptions, SlotMap, cluster_addresses, with_brackets};
 pub use tls::TlsArguments;
 pub use user::{USER_VARIABLE, log_in_as, user_in_url};
-
-/// The client name with which a restore or an import writes to the cluster ports. A mesh does not spread for such a client.
-pub const LOADER_NAME: &str = "keyval-loader";

@@ -489,7 +489,6 @@ impl Worker {
         let limits = settings.limits_in(dictionary);
         keyval_store::store::set_own_limits(&mut self.store(), limits);
         compression::configure(&mut self.store(), settings.compression(), settings.client.memory_limit);
-        keyval_store::store::upkeep::limit_replies(&mut self.store(), settings.client.memory_limit);
         self.pipelines.borrow_mut().set_park(limits.park);
     }
 

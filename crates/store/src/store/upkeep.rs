@@ -10,9 +10,6 @@ use crate::chain::Context;
 /// The most bytes of old writes that one call of [`tend`] drops.
 const DROPPED_BYTES: usize = 16 << 20;
 
-/// One step may always read this much for replies.
-const MIN_REPLY_BYTES: usize = 1 << 20;
-
 /// Drops old writes from the backlogs, and shares the sampled reads. Call it a few times a second,
 /// and then send the store's memory messages.
 pub fn tend(store: &mut Store, now: Now, is_memory_tight: bool) {
@@ -30,12 +27,6 @@ pub fn tend(store: &mut Store, now: Now, is_memory_tight: bool) {
 /// it has changed. That takes effect with the next dictionary, or with [`apply_limits`].
 pub fn set_container_limit(store: &mut Store, bytes: Option<usize>) -> bool {
     std::mem::replace(&mut store.container_limit, bytes) != bytes
-}
-
-/// Lets one step read a sixteenth of `client.memory_limit` for replies, if that is less than usual.
-/// A peer's replies are held several times: as values, in its queue, and while they are written.
-pub fn limit_replies(store: &mut Store, client_memory: usize) {
-    store.shared.env.limits.read_a_step = store.limits.read_a_step.min((client_memory / 16).max(MIN_REPLY_BYTES));
 }
 
 /// Puts the node's own limits into effect without a new dictionary. The store needs a step afterwards.

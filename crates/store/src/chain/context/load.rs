@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Limits;
 use crate::chain::execution::{PendingRequest, QueueId};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
+use keyval_engine::keyspace::compression;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::client::Reply;
 use keyval_messages::request::NotApplied;
@@ -68,8 +69,9 @@ impl Load {
     /// Counts a reply toward the bytes read in this step.
     #[inline]
     pub fn count_reply(&mut self, reply: &Reply, limits: &Limits) {
-        self.read_bytes += reply.bulk_bytes();
-        self.copied_bytes += match reply {
+        let bytes = reply.bulk_bytes();
+        self.read_bytes += bytes;
+        let built = match reply {
             Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_) => {
                 reply.footprint()
             }
@@ -77,6 +79,8 @@ impl Load {
             Reply::Bulk(data) if data.len() > limits.packed_bytes && data.is_unique() => data.len(),
             _ => 0,
         };
+        // A decompressed value is shared with its plain copy only until that is released.
+        self.copied_bytes += built.max(bytes.min(compression::copied_bytes()));
     }
 
     /// Whether a request may be held, if its range has `length` held requests.

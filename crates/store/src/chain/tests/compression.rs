@@ -97,3 +97,20 @@ fn a_dictionary_is_freed_once_its_database_is_flushed_and_erased() {
     mesh.advance(1_000);
     assert!(codebook.upgrade().is_none());
 }
+
+#[test]
+fn decompressed_values_count_toward_the_replies_of_a_step_also_for_its_own_node() {
+    let mut mesh = mesh_with(Eviction::No);
+    for number in 0..1_000 {
+        mesh.submit(A, &format!("HSET k {number} {}", format!("name:lib{number},section:utils;").repeat(80)));
+        tend(&mut mesh);
+    }
+    assert!(sizes(store(&mut mesh)).plain > MAX);
+    // Each reply has about 0.2 MB, and a step may read 1 MiB.
+    let fields: Vec<String> = (0..100).map(|number| (number * 10).to_string()).collect();
+    let read = format!("HMGET k {}", fields.join(" "));
+    let ticket = mesh.submit_batch(A, &[read.as_str(); 20]);
+    let served = (0..20).filter(|place| matches!(mesh.outcome(ticket + place), Some(Outcome::Replied(_))));
+    let served = served.count();
+    assert!((4..=7).contains(&served), "{served}");
+}

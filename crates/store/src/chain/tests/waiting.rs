@@ -549,7 +549,8 @@ fn the_replies_of_a_step_follow_the_memory_for_clients() {
     mesh.submit(A, &format!("SET k {}", "v".repeat(600_000)));
     mesh.deliver();
     for (client_mib, expected) in [(32, 4), (2_048, 28), (1, 2)] {
-        crate::store::upkeep::limit_replies(&mut mesh.nodes.get_mut(&A).unwrap().store, client_mib << 20);
+        let store = &mut mesh.nodes.get_mut(&A).unwrap().store;
+        crate::store::compression::configure(store, keyval_types::CompressionMode::Off, client_mib << 20);
         let ticket = mesh.tickets;
         mesh.tickets += 40;
         mesh.step(A, Input::Batch { ticket, from: B, requests: ["GET k"; 40].map(request).into() });

@@ -89,7 +89,7 @@ impl Training {
 }
 
 /// Sets `memory.compress`, and the most bytes that one command may decompress. A transaction may stage
-/// half of that. Call it before the store adopts a dictionary, which may also change the limits.
+/// half of that, and one step may read a sixteenth for replies. Call it before the store adopts a dictionary, which may also change the limits.
 pub fn configure(store: &mut Store, mode: CompressionMode, read_limit: usize) {
     let compression = &mut store.compression;
     if std::mem::replace(&mut compression.mode, mode) != mode {
@@ -98,6 +98,8 @@ pub fn configure(store: &mut Store, mode: CompressionMode, read_limit: usize) {
     compression.read_limit_mib = u16::try_from(read_limit.div_ceil(1 << 20)).unwrap_or(0);
     compression.next_survey_growth = 0;
     store.shared.max_staged_mib = u8::try_from(read_limit.div_ceil(2 << 20)).unwrap_or(u8::MAX);
+    // A peer's replies are held several times: as values, in its queue, and while they are written.
+    store.shared.env.limits.read_a_step = store.limits.read_a_step.min((read_limit / 16).max(1 << 20));
 }
 
 /// Does one bounded step of the walk. Returns the pause before the next, or None if the caller need only
