@@ -4,12 +4,8 @@
 //! that still have a commander refuse, so one bad link cannot depose the commander. Elapsed time is passed to raft-rs in ticks of a
 //! thousandth of the failure timeout, so raft-rs needs no reconfiguration when that setting changes.
 
-use std::cmp::Reverse;
-
-use raft::StateRole;
-
 use super::timer::{self, TICKS};
-use super::{Effect, Election};
+use super::{Effect, Election, rivalry};
 use keyval_messages::election::{ElectionMessage, MessageKind};
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::Role;
@@ -105,23 +101,6 @@ impl Election {
         }
     }
 
-    /// Records a vote for this node, before raft-rs handles it. A slow disk may have delayed it until the pre-vote for the next term,
-    /// in which raft-rs would ignore it. If it completes a majority, the node returns to the election that it has won.
-    pub(super) fn on_vote_response(&mut self, now: Instant, from: NodeId, message: &ElectionMessage) {
-        self.timer.on_vote_response(now, from, message);
-        let raft = &mut self.node.raft;
-        if raft.state != StateRole::PreCandidate || message.reject || message.term.0 != raft.term {
-            return;
-        }
-        let Some(others) = self.timer.votes_in(message.term) else { return };
-        let voters = others.iter().map(|node| node.0).chain([raft.id]).collect();
-        if raft.prs().has_quorum(&voters) {
-            raft.state = StateRole::Candidate;
-            raft.mut_prs().reset_votes();
-            voters.into_iter().for_each(|voter| raft.mut_prs().record_vote(voter, true));
-        }
-    }
-
     /// The number of ticks without a commander after which this node campaigns, or forgets the commander if it is a learner. A sole voter
     /// does not wait.
     pub(super) fn timeout_ticks(&self) -> u64 {
@@ -159,7 +138,9 @@ impl Election {
         }
         self.reset_priority();
         self.honour_pre_vote(from, message);
-        self.yield_to_rival(from, message);
+        if !self.has_older_log(message) {
+            rivalry::yield_to_rival(&mut self.node.raft, from, message);
+        }
         let raft = &self.node.raft;
         let leaderless = raft.leader_id == raft::INVALID_ID || raft.election_elapsed as u64 >= TICKS;
         if leaderless && self.config.role == Role::Witness && self.has_older_log(message) {
@@ -183,20 +164,6 @@ impl Election {
         } else if message.kind == MessageKind::RequestVote && self.accepted_candidates.get(&from) == Some(&message.term)
         {
             self.node.raft.set_priority(0);
-        }
-    }
-
-    /// Of two nodes whose pre-votes cross, the one with the lower priority, or else the higher id, gives up. Both might win theirs,
-    /// and split the votes.
-    fn yield_to_rival(&mut self, from: NodeId, message: &ElectionMessage) {
-        let raft = &self.node.raft;
-        let is_rival = message.kind == MessageKind::RequestPreVote
-            && raft.state == StateRole::PreCandidate
-            && message.term.0 == raft.term + 1;
-        let is_preferred = (message.priority, Reverse(from)) > (raft.priority, Reverse(self.me()));
-        if is_rival && is_preferred && !self.has_older_log(message) {
-            let term = raft.term;
-            self.node.raft.become_follower(term, raft::INVALID_ID);
         }
     }
 

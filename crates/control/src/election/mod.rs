@@ -4,7 +4,7 @@
 //! ReadIndex. The Raft leader is the mesh's *commander*. Every node applies the committed log to its dictionary and publishes the result
 //! as one immutable value. This module adds the policy that raft-rs leaves to its user:
 //!
-//! - `timer` and `candidacy`: when a node campaigns, and which candidate it prefers.
+//! - `timer`, `candidacy` and `rivalry`: when a node campaigns, and which candidate it prefers.
 //! - `leader`: the commander's periodic duties, proposals and leadership transfer.
 //! - `membership`: which nodes vote.
 //! - `read_index`: how many requests share one confirmation of leadership.
@@ -34,6 +34,7 @@ mod observations;
 mod read_index;
 mod ready;
 mod recovery;
+mod rivalry;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -490,7 +491,10 @@ impl Election {
         let kind = message.kind;
         let of_this_term = message.term.0 == self.node.raft.term;
         if kind == MessageKind::RequestVoteResponse {
-            self.on_vote_response(now, from, &message);
+            self.timer.on_vote_response(now, from, &message);
+            if let Some(others) = self.timer.votes_in(message.term) {
+                rivalry::count_late_vote(&mut self.node.raft, &message, others);
+            }
         }
         let is_vote_request = self.prepare_vote(from, &message);
         let message = convert::message_in(from, self.me(), message);
