@@ -67,6 +67,8 @@ pub(super) struct Observer {
     last_healthy: Time,
     /// When a write last failed, or was overdue.
     last_trouble: Time,
+    /// When some client last had fewer than two failures in a row.
+    last_hopeful: Time,
 }
 
 /// A client that writes one key again and again.
@@ -100,6 +102,7 @@ impl Observer {
             last_unhealthy: world.now(),
             last_healthy: world.now(),
             last_trouble: world.now(),
+            last_hopeful: world.now(),
         }
     }
 
@@ -166,14 +169,20 @@ impl Observer {
         }
         self.check_false_alarm(world, bounds, &obstacles);
 
+        // A command that only waits has not failed yet, and one failure may be that of a failover.
+        if self.clients.iter().any(|client| client.failures_in_a_row < 2) {
+            self.last_hopeful = now;
+        }
+
         let limit = bounds.timeout * SERVED_WITHIN_TIMEOUTS + bounds.for_disks();
         let is_starved = |client: &&Writer| now.since(client.last_success) > limit;
         let Some(starved) = self.clients.iter().find(is_starved) else { return };
         let name = &world.places[self.host.0].name;
         let what = format!("no write of {} on {name} succeeds; the last got {:?}", starved.key, starved.last_outcome);
-        // A command that only waits has not failed yet, and one failure may be that of a failover.
-        let keeps_failing = |client: &Writer| is_starved(&client) && client.failures_in_a_row >= 2;
-        let serves_nobody = self.clients.iter().all(keeps_failing) && recovery::can_write(world);
+        // The monitor reads the clients' totals once per failure timeout, so it sees each of the two failures that much later.
+        let keeps_failing = now.since(self.last_hopeful) > bounds.timeout * 2;
+        let serves_nobody =
+            keeps_failing && self.clients.iter().all(|client| is_starved(&client)) && recovery::can_write(world);
         if must_be_served {
             world.checkers.violate(now, "served_meanwhile", what);
         } else if serves_nobody && now.since(self.last_unhealthy) > bounds.timeout * RECOVERY_TIMEOUTS {
