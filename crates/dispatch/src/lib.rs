@@ -73,6 +73,9 @@ pub mod libraries {
         drops_former_primaries, is_go_redis_probe, knows_only_primaries_with_slots, reads_search_arrays,
         subscribes_on_one_node,
     };
+
+    /// The client name with which a restore or an import writes to the cluster ports. A mesh does not spread for such a client.
+    pub const LOADER_NAME: &str = "keyval-loader";
 }
 
 #[doc(hidden)]

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use keyval_client::{Client, ClientError, LOADER_NAME, SlotMap, cluster_addresses};
+use keyval_client::{Client, ClientError, SlotMap, cluster_addresses};
+use keyval_dispatch::libraries::LOADER_NAME;
 use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Nodes};
 use keyval_types::{Database, Slot};

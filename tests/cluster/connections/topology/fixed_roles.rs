@@ -203,7 +203,7 @@ fn a_mesh_does_not_spread_for_its_own_loader() {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);
     let mut client = connect(&mesh.nodes[mesh.holders(0, "a")[0]].cluster, 0);
-    assert_eq!(ask(&mut client, &format!("CLIENT SETNAME {}", keyval_client::LOADER_NAME)), "OK");
+    assert_eq!(ask(&mut client, "CLIENT SETNAME keyval-loader"), "OK");
     let began = std::time::Instant::now();
     until("a cluster client would have spread the mesh", 3 * PATIENCE, || {
         (0..200).for_each(|_| _ = ask(&mut client, "GET a"));
