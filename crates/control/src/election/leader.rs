@@ -312,7 +312,8 @@ impl Election {
     /// The change by which a learner that should take over gets the vote of a silent node, without the usual wait.
     fn seat_for_successor(&self, now: Instant, learner: NodeId) -> Option<MembershipChange> {
         let leader_state = self.leader_state.as_ref().filter(|it| it.transfer.is_none())?;
-        let (seats, timing) = (self.storage().seats(), self.timing());
+        let seats = self.storage().seats();
+        let timing = self.timing();
         let status = |node: NodeId| self.node_status(node, leader_state, now, &timing);
         let is_settled = self.is_commanding() && seats.outgoing.is_empty() && !self.node.raft.has_pending_conf();
         let successor = status(learner);

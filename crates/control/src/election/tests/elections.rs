@@ -474,7 +474,8 @@ fn a_learner_that_should_take_over_gets_the_vote_of_a_silent_node() {
     let mut cluster = Cluster::of(3, 4);
     let commander = cluster.commander().unwrap();
     let seats = cluster.published(commander).seats.clone();
-    let (learner, other) = (seats.learners[0], *seats.voters.iter().find(|node| node.0 != commander).unwrap());
+    let learner = seats.learners[0];
+    let other = *seats.voters.iter().find(|node| node.0 != commander).unwrap();
     let votes = |cluster: &Cluster| cluster.published(commander).seats.is_voter(learner);
     cluster.step(id(commander), Input::StepDown { to: Some(learner) });
     cluster.run(100);
