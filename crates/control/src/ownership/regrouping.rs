@@ -21,7 +21,7 @@ use crate::dictionary::Dictionary;
 use crate::election::Proposed;
 
 /// The waits of a shard whose attempts fail double this many times at most.
-const MAX_DOUBLINGS: u32 = 4;
+const MAX_DOUBLINGS: u32 = 6;
 
 /// What a shard's seal means for its next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -216,8 +216,7 @@ impl Regrouper {
 
     fn record_failure(&mut self, now: Instant, shard: ShardId, timing: &Timing) {
         let count = self.failures.get(&shard).map_or(0, |failures| failures.count);
-        // The shard's clients wait for a tenth of the time at most.
-        let retry_at = now + patience(timing, count) * 10;
+        let retry_at = now + retry_pause(timing, count);
         self.failures.insert(shard, Failures { count: (count + 1).min(MAX_DOUBLINGS), retry_at });
     }
 
@@ -237,10 +236,37 @@ fn patience(timing: &Timing, failures: u32) -> Duration {
     (timing.heartbeat_interval() * (1 << failures)).min(timing.failure_timeout * 2)
 }
 
+/// How long a shard is left alone, after this many earlier failures. Its clients thus wait for a
+/// tenth of the time at most. The pause goes on growing after the patience has stopped: calling a
+/// seal off starts an epoch, in which the head sends its pending writes again, and a large write on
+/// a slow link must arrive between two attempts.
+fn retry_pause(timing: &Timing, failures: u32) -> Duration {
+    timing.heartbeat_interval() * (10 << failures)
+}
+
 /// The ranges of these shards, in ascending order.
 fn ranges_of(dictionary: &Dictionary, shards: &[(ShardId, Stamp)]) -> Vec<RangeId> {
     let mut ranges = Vec::new();
     shards.iter().for_each(|(shard, _)| ranges.extend_from_slice(dictionary.shard_with(*shard).ranges()));
     ranges.sort_unstable();
     ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_whose_seals_keep_failing_is_left_alone_for_up_to_a_minute() {
+        let timing = Timing::default();
+        let shard = ShardId::starting_at(RangeId(0));
+        let mut regrouper = Regrouper::default();
+        let mut now = Instant::default();
+        for seconds in [1, 2, 4, 8, 16, 32, 64, 64] {
+            regrouper.record_failure(now, shard, &timing);
+            now = now + Duration::from_secs(seconds);
+            assert!(regrouper.is_backing_off(now - Duration::from_millis(1), shard), "for {seconds} s");
+            assert!(!regrouper.is_backing_off(now, shard), "after {seconds} s");
+        }
+    }
 }
