@@ -79,8 +79,8 @@ struct Connection {
 struct Pop {
     command: BlockingCommand,
     start: (Instant, Generation),
-    /// `JobQueue::restarts` at the start.
-    restarts: u64,
+    /// `JobQueue::restarts` at the start. None if the pop's node had yet to learn of one.
+    restarts: Option<u64>,
     /// The id of the request in flight, and whether it is a `Recall`, which asks for the result of a pop whose reply was lost.
     request: Option<(u64, bool)>,
     /// The id of the command while the pipeline has it. The state machine starts only afterwards.
@@ -159,6 +159,18 @@ impl World {
         if first == second { first.into() } else { Address::Coordinator(self.database) }
     }
 
+    /// Whether the node on this host knows the newest generations of the queue's ranges.
+    fn knows_queue_generations(&self, host: Host) -> bool {
+        let Some(known) = self.places[host.0].node.as_ref().and_then(|node| node.known()) else { return true };
+        self.job_queue.keys().iter().all(|key| {
+            let range = self.range_known_at(host, key.as_bytes());
+            match (known.dictionary.chains.get(usize::from(range.0)), self.newest_chain(range)) {
+                (Some(known), Some(newest)) => known.generation == newest.generation,
+                _ => true,
+            }
+        })
+    }
+
     pub(super) fn on_producer(&mut self) {
         if !self.job_queue.produces {
             return;
@@ -223,7 +235,7 @@ impl World {
         let pop = Pop {
             command,
             start: (now, self.queue_generation()),
-            restarts: self.job_queue.restarts,
+            restarts: self.knows_queue_generations(connection.host).then_some(self.job_queue.restarts),
             request: None,
             direct,
         };
@@ -313,11 +325,11 @@ impl World {
                 self.job_queue.delivered += 1;
                 self.report_queue_event(|end| QueueEvent::Popped(element, start, end));
             }
-            // On every route a pop asks for its lost result until `RECALL_WINDOW` ends, unless its range has lost all replicas,
+            // On every route a pop asks for its lost result until `RECALL_WINDOW` ends, unless its range has a new generation,
             // or its node is declared dead, whose replies the heads forget (guard G29).
             Some(Reply::Error(text)) if text.starts_with("UNCERTAIN") => {
-                if now < began_at + RECALL_WINDOW && self.job_queue.restarts == restarts && !self.is_on_dead_node(index)
-                {
+                let has_same_generation = restarts == Some(self.job_queue.restarts);
+                if now < began_at + RECALL_WINDOW && has_same_generation && !self.is_on_dead_node(index) {
                     let what = format!("a pop was given up after {:?}: {text}", now.since(began_at));
                     self.checkers.violate(self.queue.now(), "patient_pops", what);
                 }
