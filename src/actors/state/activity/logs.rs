@@ -105,8 +105,9 @@ impl Logs {
         nanos.into_iter().for_each(|nanos| state.record_latency(event, entry.at_ms, nanos));
         let threshold_us = state.config.logs[LogKind::Slow as usize].threshold.unwrap_or(u64::MAX);
         let has_waited = |us: u64| event == LatencyEvent::FastCommand && us >= MIN_WAIT_US.max(threshold_us);
-        let slow_us =
-            nanos.map(|nanos| nanos / 1000).filter(|us| !(has_waited(*us) && state.joins_stall(entry.at_ms, *us)));
+        // A threshold of zero asks for every command.
+        let mut is_folded = |us: u64| threshold_us > 0 && has_waited(us) && state.joins_stall(entry.at_ms, us);
+        let slow_us = nanos.map(|nanos| nanos / 1000).filter(|us| !is_folded(*us));
         let values = [slow_us, Some(sizes[0] as u64), Some(sizes[1] as u64)];
         let newest = |state: &State| state.commands[LogKind::Slow as usize].entries().next().map(|(id, _)| id);
         let earlier = newest(state);
@@ -161,5 +162,34 @@ impl Logs {
 
     pub fn reset_latency(&self, events: &[LatencyEvent]) {
         lock(&self.state).latency.reset(events);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The length of the slow log after three commands have waited together for 50 ms.
+    fn entries_after_a_stall(threshold_us: u64) -> usize {
+        let mut config = Config::default();
+        config.logs[LogKind::Slow as usize].threshold = Some(threshold_us);
+        let logs = Logs::new(config);
+        let entry = LogEntry {
+            at_ms: 1000,
+            value: 0,
+            arguments: Vec::new(),
+            client: String::new(),
+            client_name: String::new(),
+        };
+        for _ in 0..3 {
+            logs.record_command(&entry, LatencyEvent::FastCommand, Some(50_000_000), [0, 0]);
+        }
+        logs.command_log(LogKind::Slow).entries().count()
+    }
+
+    #[test]
+    fn commands_that_waited_together_are_one_entry_unless_every_command_is_logged() {
+        assert_eq!(entries_after_a_stall(10_000), 1);
+        assert_eq!(entries_after_a_stall(0), 3);
     }
 }
