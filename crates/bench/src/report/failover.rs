@@ -19,12 +19,17 @@ pub(super) fn section(results: Option<&Results>) -> String {
     format!("{heading}Three nodes with two copies and default settings.\n\n{table}")
 }
 
-/// One sentence for the README.
+/// One sentence for the README. It gives the role with the longer pause, because the median of two
+/// roles that differ is a pause that neither has.
 pub(super) fn summary(results: &Results) -> Option<String> {
-    let median = |fault| Some(short(pauses(results, |of, _| of == fault)?.median));
+    let median = |fault: Fault| {
+        let roles = [Some(Role::Commander), Some(Role::Drone), None];
+        let by_role = roles.into_iter().filter_map(|role| pauses(results, |of, at| (of, at) == (fault, role)));
+        by_role.map(|pauses| pauses.median).reduce(f64::max).map(short)
+    };
     let (killed, frozen) = (median(Fault::Kill)?, median(Fault::Freeze)?);
     Some(format!(
-        "Writes typically pause for {killed} s when a node is killed, and for {frozen} s when it freezes.\n\n"
+        "Writes typically pause for up to {killed} s when a node is killed, and {frozen} s when it freezes.\n\n"
     ))
 }
 
