@@ -115,7 +115,7 @@ pub use downstream::{Budget, Downstream, Window};
 pub use followers::{Followers, OlderFollower, OlderFollowers};
 pub use limits::Limits;
 pub use log::{Log, command_bytes};
-pub use membership::{Membership, Tenure, position_in};
+pub use membership::{Membership, Tenure, is_listed_in, position_in};
 pub use mesh::MeshView;
 pub use range_map::RangeMap;
 pub use replication::{Progress, ReplicaSnapshot, Replication};

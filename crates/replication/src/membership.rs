@@ -29,6 +29,15 @@ pub fn position_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Opt
     chain.holders.iter().position(|holder| holder.node == node && same(holder.incarnation))
 }
 
+/// Whether the chain counts on this process for a copy: as a replica, or as a former one.
+pub fn is_listed_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> bool {
+    position_in(chain, node, incarnation).is_some() || is_former_in(chain, node, incarnation)
+}
+
+fn is_former_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> bool {
+    chain.former.iter().any(|former| (former.node, former.incarnation) == (node, incarnation))
+}
+
 /// A replica's shard, chain and role.
 #[derive(Clone, Debug)]
 pub struct Membership {
@@ -209,7 +218,7 @@ impl Membership {
 
     /// Whether the chain lists this incarnation among the replicas that it has removed.
     pub(crate) fn is_former(&self, env: &Environment) -> bool {
-        self.chain.former.iter().any(|former| (former.node, former.incarnation) == (env.me, env.incarnation))
+        is_former_in(&self.chain, env.me, env.incarnation)
     }
 
     /// Whether this is the replica of exactly this shard.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use keyval_control::dictionary::spans_take_over;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::ownership::Chain;
-use keyval_types::{Instant, NodeId};
+use keyval_messages::ownership::{Cause, Chain};
+use keyval_types::{Generation, Instant, NodeId};
 
 use super::Replication;
 use crate::archive::Archiving;
@@ -49,6 +49,9 @@ impl Replication {
             return;
         }
         let revived = self.chain().revived == Some(ctx.env().me) && self.serves();
+        if self.has_served_unaware(before, revived, ctx.env()) {
+            self.copy.complete(None);
+        }
         if revived {
             self.restore_old_copy(dataset, ctx);
         }
@@ -81,6 +84,17 @@ impl Replication {
                 self.copy.complete(None);
             }
         }
+    }
+
+    /// Whether this node was a serving replica only in epochs that it has skipped, as when it is paused while a range is created.
+    /// It has acknowledged no write, so its complete copy is the empty one, and the commander may restart the range from that.
+    ///
+    /// After `MESH TAKEOVER`, a chain may instead list a replica that has dropped its copy.
+    fn has_served_unaware(&self, before: &Chain, revived: bool, env: &Environment) -> bool {
+        let chain = self.chain();
+        let was_former = revived && matches!(chain.cause, Cause::BegunAnew { .. });
+        let is_new = before.generation == Generation(0) && !self.copy.is_whole() && !self.copy.has_old();
+        is_new && (was_former || self.membership.is_former(env)) && !spans_take_over(chain.begun, chain.epoch)
     }
 
     fn connect_neighbours(&mut self, dataset: &mut impl Dataset, is_same_generation: bool, ctx: &mut impl Context) {

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use keyval_control::dictionary::{Dictionary, Shard};
 use keyval_control::heartbeat::Adoption;
 use keyval_messages::watches::WatchedKeys;
+use keyval_replication::is_listed_in;
 use keyval_types::{Now, RangeId, ShardId, Version};
 
 use super::{Effect, Progress, Store};
-use crate::chain::{Context, ShardReplica, position_in};
+use crate::chain::{Context, ShardReplica};
 
 /// Ranges that move to another worker of the same node, with this node's copies of them.
 #[derive(Clone, Debug)]
@@ -195,7 +196,7 @@ impl Store {
             }
             let fragments = shard.ranges().iter().filter_map(|range| self.replicas.shard(*range));
             match fragments.map(|fragment| fragment.replication.epoch()).max() {
-                None if position_in(chain, self.config.me, self.config.incarnation).is_none() => return,
+                None if !is_listed_in(chain, self.config.me, self.config.incarnation) => return,
                 None => {}
                 // The archive is ahead of this dictionary, and may have these ranges in other shards.
                 Some(epoch) if epoch >= chain.epoch => return,
