@@ -37,7 +37,7 @@ use keyval_messages::request::RelayMessage;
 use keyval_store::coordinator::{self, Coordinator};
 use keyval_store::router::raw::RawInput;
 use keyval_store::search::with_tiny_cells;
-use keyval_store::store::{Progress, Store};
+use keyval_store::store::{Limits, Progress, Store};
 use keyval_store::{Machine, router, store};
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
@@ -310,6 +310,11 @@ impl Node {
         }
         node.fire_timers(now, out);
         node
+    }
+
+    /// Gives the stores of this process the queue lengths of `limits`.
+    pub(crate) fn set_queue_limits(&mut self, limits: &Limits) {
+        self.stores.iter_mut().for_each(|store| store::set_queue_limits(store, limits));
     }
 
     /// Tells the stores the metadata of the archived ranges.

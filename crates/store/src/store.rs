@@ -39,7 +39,7 @@ use std::sync::Arc;
 use crate::Machine;
 use crate::chain::{Context, Dataset, PendingRequest, RangeRef, ReplyTo, ShardReplica, StoreContext};
 use compression::Compression;
-pub use config::set_own_limits;
+pub use config::{set_own_limits, set_queue_limits};
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_control::heartbeat::{Adoption, Leases};

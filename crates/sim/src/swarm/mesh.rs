@@ -10,7 +10,6 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
 use super::plan::{Focus, Plan, Race, generator, one_in};
-use super::sickness::Sickness;
 use super::{Options, pick};
 use crate::network::NetworkConditions;
 use crate::node::upkeep::UpkeepPlan;
@@ -118,12 +117,7 @@ fn limits(plan: &Plan, random: &mut ChaCha8Rng) -> Limits {
         freed_a_step: *pick(random, &[1, 16]),
         ..wide
     };
-    let mut narrow = Limits { parts_a_joiner: narrow.parts_a_store / 2, ..narrow };
-    // A starved head gets the writes of all clients at once. Only a queue that holds them can serve each in time.
-    if plan.has_sick_nodes && plan.sicknesses.contains(&Sickness::Starved) {
-        (narrow.waiting_a_range, narrow.waiting, narrow.waiting_bytes) =
-            (wide.waiting_a_range, wide.waiting, wide.waiting_bytes);
-    }
+    let narrow = Limits { parts_a_joiner: narrow.parts_a_store / 2, ..narrow };
     match (random.gen_ratio(1, 2), plan.focus) {
         (true, _) => narrow,
         (false, Some(Focus::Transfers)) => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use keyval_messages::client::Reply;
 use keyval_messages::peer::Lane;
-use keyval_store::store::Archiving;
+use keyval_store::store::{Archiving, Limits};
 use keyval_types::RangeId;
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};
@@ -170,6 +170,8 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Si
         let sound = dictionary.drones().filter(|member| world.host(&member.node.name) != Some(victim));
         dictionary.settings.factor >= 2 && sound.count() >= usize::from(dictionary.settings.factor)
     });
+    // A slow chain leaves the writes of all clients waiting at its head. Only a queue that holds them can serve each in time.
+    set_queue_limits(world, |_| Limits::default());
     let running = world.hosts().filter(|host| world.places[host.0].node.is_some());
     let mut observers: Vec<Observer> = running.map(|host| Observer::new(world, host, &mut nemesis.random)).collect();
     for observer in observers.iter_mut().filter(|it| it.host == victim || others.contains(&it.host)) {
@@ -197,6 +199,16 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Si
         world.until_each(timeout / POLLS, PATIENCE, |world| observers.iter_mut().all(|it| it.is_idle(world)));
         let is_done = |outcome| matches!(outcome, Some(RequestOutcome::Reply(Reply::Simple(_))));
         world.until_each(timeout, PATIENCE, |world| is_done(recovery::ask(world, &["FLUSHALL"])));
+    }
+    set_queue_limits(world, |drawn| drawn);
+}
+
+/// Gives each running node the queue lengths that `choose` returns for the limits which the seed has drawn for it.
+fn set_queue_limits(world: &mut World, choose: fn(Limits) -> Limits) {
+    for place in &mut world.places {
+        if let Some(node) = &mut place.node {
+            node.set_queue_limits(&choose(place.spec.limits));
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use keyval_control::dictionary::Dictionary;
 
-use super::Store;
+use super::{Limits, Store};
 use crate::own_limits::OwnLimits;
 
 /// Call this before the store adopts the dictionary that the limits are for, which puts the memory limit into effect.
@@ -11,6 +11,15 @@ pub fn set_own_limits(store: &mut Store, limits: OwnLimits) {
     store.shared.park = limits.park;
     store.shared.scripts.limits = limits.scripts;
     store.limits.memory = limits.worker_memory;
+}
+
+/// Gives a running store the queue lengths of `limits`, for the simulator. Requests that are queued already stay.
+pub fn set_queue_limits(store: &mut Store, limits: &Limits) {
+    for own in [&mut store.limits, &mut store.shared.env.limits] {
+        own.waiting_a_range = limits.waiting_a_range;
+        own.waiting = limits.waiting;
+        own.waiting_bytes = limits.waiting_bytes;
+    }
 }
 
 impl Store {
