@@ -402,7 +402,13 @@ impl StepContext<'_> {
         let Some(first) = target.first() else { return NextStep::Nothing };
         let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
         if let Some(missing) = target.iter().find(|node| !is_member(node)) {
-            return self.remove_stopping(shard, chain).unwrap_or_else(|| self.join(shard, chain, *missing));
+            return match self.remove_stopping(shard, chain).unwrap_or_else(|| self.join(shard, chain, *missing)) {
+                // Some clients cannot reach the head, so the hand-over goes first. The old head keeps its copy until it is replaced.
+                NextStep::Wait(_) if self.can_replace_cut_off_head(chain, *first) => {
+                    self.change_head(shard, chain, *first, false)
+                }
+                step => step,
+            };
         }
         let head = chain.holders[0];
         let mut extra = chain.holders.iter().filter(|replica| !self.wants(shard, replica.node));
@@ -415,6 +421,14 @@ impl StepContext<'_> {
             None if head.node != *first => self.hand_over(shard, chain, *first),
             None => self.clean_up(shard, chain),
         }
+    }
+
+    /// Whether some nodes cannot reach the head, and `next` is another replica that could take over now.
+    fn can_replace_cut_off_head(&self, chain: &Chain, next: NodeId) -> bool {
+        let head = chain.holders[0].node;
+        head != next
+            && self.target.avoidance.is_cut_off(head)
+            && chain.serving().any(|replica| replica.node == next && self.is_reachable(replica))
     }
 
     /// Appends a joiner behind the tail (guard G18). The same change marks the replica that it replaces as `Leaving`, so that
@@ -541,6 +555,12 @@ impl StepContext<'_> {
     /// The next step of making `to` the head (guard G20). If the placement plan does not keep the old head and `to` is next in the
     /// chain, the same change drops the old head.
     fn hand_over(&self, shard: ShardId, chain: &Chain, to: NodeId) -> NextStep {
+        let is_next = chain.holders.get(1).is_some_and(|next| next.node == to);
+        self.change_head(shard, chain, to, is_next && !self.wants(shard, chain.holders[0].node))
+    }
+
+    /// Like [`Self::hand_over`]. The old head is dropped if it `leaves`.
+    fn change_head(&self, shard: ShardId, chain: &Chain, to: NodeId, leaves: bool) -> NextStep {
         let timing = &self.dictionary.settings.timing;
         let head = chain.holders[0];
         // A head that is about to restart cannot wait (guard Q5). One with a planned stop has the
@@ -549,7 +569,6 @@ impl StepContext<'_> {
         if self.liveness.may_be_indexing(to, chain) && !self.is_parked(shard, chain) && can_wait {
             return NextStep::Wait(WaitReason::Indexing);
         }
-        let leaves = !self.wants(shard, head.node) && chain.holders.get(1).is_some_and(|next| next.node == to);
         let change = if leaves {
             self.change(shard, chain, without(chain, &head), Cause::HandedOver { from: head.node, to })
         } else {
