@@ -60,14 +60,14 @@ fn commands_on_several_slots_keep_their_order_in_a_pinned_database_0() {
 }
 
 /// Runs `change` during the migration of a cluster. It returns how many of the nodes are primaries.
-fn migrate_cluster(program: Program, change: impl FnOnce(&mut Cluster, &Path) -> usize) -> Option<Tool> {
+fn migrate_cluster(program: Program, change: impl FnOnce(&mut Cluster, &Path, &Workload) -> usize) -> Option<Tool> {
     let path = program.find()?;
     let (mesh, mut cluster) = (start_mesh(2, 1), Cluster::start(&path));
     let (seed, at) = (cluster.nodes[1].address.clone(), &mesh.nodes[0].client);
     let workload = Workload::start(&seed, true, &[COMMON]);
     let mut tool = Tool::follow(&seed, at, &[]);
     tool.until_more_writes(500);
-    let primaries = change(&mut cluster, &path);
+    let primaries = change(&mut cluster, &path, &workload);
     tool.until_more_writes(500);
     workload.stop();
     let tool = tool.cut_over();
@@ -83,9 +83,9 @@ fn busy_slot() -> u16 {
 
 #[test]
 fn a_valkey_cluster_is_migrated_under_writes_while_a_slot_moves_and_a_shard_is_flushed() {
-    let tool = migrate_cluster(Program::Valkey, |cluster, _| {
+    let tool = migrate_cluster(Program::Valkey, |cluster, _, workload| {
         cluster.move_slot(busy_slot(), 2, 0);
-        run(&mut cluster.nodes[1].client(), "FLUSHALL");
+        workload.between_steps(|| run(&mut cluster.nodes[1].client(), "FLUSHALL"));
         3
     });
     assert!(tool.is_none_or(|tool| !tool.has_restarted()));
@@ -93,7 +93,7 @@ fn a_valkey_cluster_is_migrated_under_writes_while_a_slot_moves_and_a_shard_is_f
 
 #[test]
 fn an_atomic_slot_migration_of_valkey_is_followed() {
-    migrate_cluster(Program::Valkey, |cluster, _| {
+    migrate_cluster(Program::Valkey, |cluster, _, _| {
         let script = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {0} {0} NODE {1}", busy_slot(), cluster.id(0));
         run(&mut cluster.nodes[2].client(), &script);
         until("the slot has moved", TIMEOUT, || cluster.nodes[0].client().call(&["GET", "{0}a"]).is_ok());
@@ -103,7 +103,7 @@ fn an_atomic_slot_migration_of_valkey_is_followed() {
 
 #[test]
 fn an_atomic_slot_migration_of_redis_is_followed() {
-    migrate_cluster(Program::Redis8, |cluster, _| {
+    migrate_cluster(Program::Redis8, |cluster, _, _| {
         run(&mut cluster.nodes[0].client(), &format!("CLUSTER MIGRATION IMPORT {0} {0}", busy_slot()));
         until("the slot has moved", TIMEOUT, || cluster.nodes[0].client().call(&["GET", "{0}a"]).is_ok());
         3
@@ -112,7 +112,7 @@ fn an_atomic_slot_migration_of_redis_is_followed() {
 
 #[test]
 fn a_new_shard_makes_the_copy_start_again() {
-    let tool = migrate_cluster(Program::Valkey, |cluster, path| {
+    let tool = migrate_cluster(Program::Valkey, |cluster, path, _| {
         cluster.add(path);
         cluster.move_slot(busy_slot(), 2, 3);
         4
@@ -122,7 +122,7 @@ fn a_new_shard_makes_the_copy_start_again() {
 
 #[test]
 fn the_failover_of_a_shard_is_followed() {
-    migrate_cluster(Program::Valkey, |cluster, path| {
+    migrate_cluster(Program::Valkey, |cluster, path, _| {
         let primary = cluster.id(2);
         let replica = cluster.add(path);
         run(&mut replica.client(), &format!("CLUSTER REPLICATE {primary}"));

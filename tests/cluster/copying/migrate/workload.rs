@@ -1,8 +1,8 @@
 //! Constant writes of all types. Most are not idempotent, so a command that is lost or applied twice leaves a difference.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -74,6 +74,8 @@ pub const PREFIXES: u32 = 12;
 
 pub struct Workload {
     is_stopped: Arc<AtomicBool>,
+    /// Locked while a step runs.
+    step_lock: Arc<Mutex<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -82,6 +84,8 @@ impl Workload {
         let steps: Vec<_> = scripts.iter().flat_map(|script| script.trim().lines()).map(str::trim).collect();
         let (is_stopped, address) = (Arc::new(AtomicBool::new(false)), address.to_owned());
         let stop = Arc::clone(&is_stopped);
+        let step_lock = Arc::<Mutex<()>>::default();
+        let lock = Arc::clone(&step_lock);
         let thread = thread::spawn(move || {
             let (mut random, mut clients) = (ChaCha8Rng::seed_from_u64(1), Clients { address, open: BTreeMap::new() });
             let mut untried: BTreeSet<_> = steps.iter().collect();
@@ -92,13 +96,21 @@ impl Workload {
                 let [first, second] = [0; 2].map(|_| random.gen_range(0..PREFIXES));
                 let step_text =
                     step.replace('@', &format!("{{{first}}}")).replace('#', &random.gen_range(1..40).to_string());
+                let guard = lock.lock().expect("the test has not failed");
                 if clients.run(&step_text.replace('%', &format!("{{{}}}", if is_cluster { first } else { second }))) {
                     untried.remove(step);
                 }
+                drop(guard);
                 thread::sleep(Duration::from_millis(1)); // deliberate delay: it bounds the rate
             }
         });
-        Self { is_stopped, thread: Some(thread) }
+        Self { is_stopped, step_lock, thread: Some(thread) }
+    }
+
+    /// Runs `action` while no step does. A step's later commands fail if the keys of its earlier ones are deleted.
+    pub fn between_steps(&self, action: impl FnOnce()) {
+        let _guard = self.step_lock.lock().expect("the workload's commands are valid");
+        action();
     }
 
     /// Returns once every step has run, and the last has ended.
