@@ -52,6 +52,8 @@ struct LimitUse {
     limit: u64,
     /// Whether that node compresses substantially.
     compresses: bool,
+    /// What that node held when it last estimated what compression frees. None if compression is off.
+    estimated_at_bytes: Option<u64>,
     /// What compression would free on that node, if it is off and worth turning on.
     forgone_bytes: Option<u64>,
 }
@@ -65,12 +67,19 @@ impl LimitUse {
                 used: counted(load).saturating_sub(compression.pending_bytes()),
                 limit,
                 compresses: compression.is_on && load.compression_ratio().is_some_and(|it| it <= SUBSTANTIAL_RATIO),
+                estimated_at_bytes: compression.is_on.then_some(load.memory_used),
                 forgone_bytes: compression
                     .is_worth_turning_on(load.memory_used)
                     .then_some(compression.compressible_bytes),
             }
         };
         loads.nodes().map(|(_, load)| of_node(load)).max_by_key(|usage| usage.used)
+    }
+
+    /// Whether compression is substantial, or may prove to be: in a burst, `used` can pass this `part` of the limit while the estimate
+    /// is still from before compression began.
+    fn may_compress_from(&self, part: f64) -> bool {
+        self.compresses || self.estimated_at_bytes.is_some_and(|bytes| (bytes as f64) < self.limit as f64 * part)
     }
 
     fn describe(&self) -> String {
@@ -136,7 +145,8 @@ impl MemoryWatch {
         self.0.iter().zip(limits(dictionary, loads)).find_map(|(growth, usage)| {
             let usage = usage?;
             let LimitUse { used, limit, .. } = usage;
-            let growing_from = if usage.compresses { COMPRESSED_GROWING_FROM } else { threshold.growing_from };
+            let may_compress = usage.may_compress_from(threshold.growing_from);
+            let growing_from = if may_compress { COMPRESSED_GROWING_FROM } else { threshold.growing_from };
             let part = used as f64 / limit as f64;
             let rate = growth.per_second();
             let seconds = START_SECONDS + used as f64 / MOVED_BYTES_PER_SECOND + threshold.lead_seconds;

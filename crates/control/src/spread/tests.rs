@@ -19,6 +19,8 @@ const MIB: u64 = 1 << 20;
 struct Second {
     bytes: u64,
     index_bytes: u64,
+    /// The part of `bytes` that was written after the node last counted its memory.
+    uncounted_bytes: u64,
     commands: u64,
     multi_key: u64,
     cpu_ms: u64,
@@ -84,7 +86,7 @@ impl Commander {
             cluster_port_commands: self.cluster_port_commands,
             ranges: vec![self.pinned],
             memory_limit: self.memory_limit,
-            memory_used: second.bytes + second.index_bytes,
+            memory_used: second.bytes + second.index_bytes - second.uncounted_bytes,
             packed: Some(self.head),
             compression: second.compression,
             ..NodeLoad::default()
@@ -174,6 +176,21 @@ fn the_growth_of_compressed_data_counts_only_close_to_the_limit() {
     assert_eq!(run(850, 150), [(8, "announce")]);
     assert_eq!(run(920, 150), [(8, "announce"), (9, "spread urgently")]);
     assert_eq!(run(850, 5), [(5, "announce"), (7, "spread urgently")]);
+}
+
+#[test]
+fn a_burst_does_not_spread_the_mesh_before_compression_is_estimated() {
+    let run = |seconds: u64, compressible_percent: u64| {
+        Commander::new(Spread::Auto, 3, 1_000).run(seconds, |number| {
+            let second = holding(number * 100);
+            let counted = second.bytes.saturating_sub(250 * MIB);
+            let compressible_bytes = if counted < 500 * MIB { 0 } else { counted * compressible_percent / 100 };
+            let compression = CompressionLoad { is_on: true, saved_bytes: 0, compressible_bytes };
+            Second { uncounted_bytes: second.bytes - counted, compression, ..second }
+        })
+    };
+    assert_eq!(run(10, 60), []);
+    assert_eq!(run(10, 0), [(8, "announce"), (9, "spread urgently")]);
 }
 
 #[test]
