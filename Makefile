@@ -60,7 +60,7 @@ endif
 test-rest: ## Run the other tests of CI; those that compare with other programs are skipped without them
 	$(RUN_STAGES) tests/rest.sh $(ALSO)
 
-test-long: ## Run the slow tests, in about 100 minutes on two cores plus a release build; some parts: make test-long ONLY="upgrade planted"
+test-long: ## Run the slow tests, in about two hours on two cores plus a release build; some parts: make test-long ONLY="upgrade planted"
 	$(RUN_STAGES) tests/long.sh $(ONLY)
 
 test-weekly: ## Run fuzzing, containers, Kubernetes, older releases and long simulations, for hours; some parts: make test-weekly ONLY=fuzz
