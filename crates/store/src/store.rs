@@ -532,18 +532,12 @@ impl Store {
         if self.shared.groups.version() != groups_before {
             self.on_groups_changed(now, effects);
         }
-        self.touch_stalled();
+        self.touched.extend(self.replicas.stalled());
     }
 
     fn on_leases(&mut self, leases: Arc<Leases>) {
         self.shared.env.leases.replace(leases);
-        self.touch_stalled();
-    }
-
-    /// Schedules `settle` for the shards in which something waits, because the leases, the settings or the free memory have changed.
-    fn touch_stalled(&mut self) {
-        let stalled = self.replicas.shards().filter(|replica| replica.waits_for_leases());
-        self.touched.extend(stalled.map(|replica| replica.id().first_range()));
+        self.touched.extend(self.replicas.stalled());
     }
 
     /// Reports which of these shards this incarnation serves in exactly the given epoch, before the commander removes another

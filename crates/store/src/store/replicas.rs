@@ -42,6 +42,11 @@ impl Replicas {
         self.shards.iter_mut().filter_map(Option::as_deref_mut)
     }
 
+    /// The first range of each shard in which something waits for a change of the leases, the settings or the free memory.
+    pub fn stalled(&self) -> impl Iterator<Item = RangeId> {
+        self.shards().filter(|replica| replica.waits_for_leases()).map(|replica| replica.id().first_range())
+    }
+
     /// All ranges, in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = RangeRef<'_>> {
         (0..self.ids.len()).filter_map(|range| self.range(RangeId(range as u16)))

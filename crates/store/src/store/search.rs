@@ -221,7 +221,7 @@ impl Store {
         let has_released = std::mem::replace(&mut indexes.holds_writes, holds_writes) && !holds_writes;
         self.shared.memory.set_index_bytes(indexes.memory());
         if self.update_awaited_ranges() || has_released {
-            self.touch_stalled();
+            self.touched.extend(self.replicas.stalled());
         }
     }
 

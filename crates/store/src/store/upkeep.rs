@@ -37,7 +37,7 @@ pub fn apply_limits(store: &mut Store, now: Now) {
     store.adopt_limits(&dictionary);
     store.share_backlog(&dictionary);
     store.adopt_memory_rules(now, &dictionary);
-    store.touch_stalled();
+    store.touched.extend(store.replicas.stalled());
 }
 
 /// Lets the node hold at most this much data, if that is less than `memory.max`. Only the first

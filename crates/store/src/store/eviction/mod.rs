@@ -255,7 +255,7 @@ impl Store {
         let mut heads = Heads { replicas: &mut self.replicas, touched: &mut self.touched, ctx, random, effort };
         *due = duties.run(&mut heads).map(|due| due.max(now.instant + STEP_PAUSE));
         if self.shared.memory.finish_work() {
-            self.touch_stalled();
+            self.touched.extend(self.replicas.stalled());
         }
     }
 }
