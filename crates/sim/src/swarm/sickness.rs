@@ -22,7 +22,7 @@ use super::{Fault, recovery};
 use crate::clock::Time;
 use crate::disk::Health;
 use crate::network::{Host, between};
-use crate::world::{RequestOutcome, World};
+use crate::world::{HostState, RequestOutcome, World};
 
 /// The length of an episode in failure timeouts, besides the time that slow disks add to the rules' limits.
 const EPISODE_TIMEOUTS: u32 = 30;
@@ -171,7 +171,7 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Si
         dictionary.settings.factor >= 2 && sound.count() >= usize::from(dictionary.settings.factor)
     });
     // A slow chain leaves the writes of all clients waiting at its head. Only a queue that holds them can serve each in time.
-    set_queue_limits(world, |_| Limits::default());
+    set_queue_limits(&mut world.places, |_| Limits::default());
     let running = world.hosts().filter(|host| world.places[host.0].node.is_some());
     let mut observers: Vec<Observer> = running.map(|host| Observer::new(world, host, &mut nemesis.random)).collect();
     for observer in observers.iter_mut().filter(|it| it.host == victim || others.contains(&it.host)) {
@@ -200,12 +200,12 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Si
         let is_done = |outcome| matches!(outcome, Some(RequestOutcome::Reply(Reply::Simple(_))));
         world.until_each(timeout, PATIENCE, |world| is_done(recovery::ask(world, &["FLUSHALL"])));
     }
-    set_queue_limits(world, |drawn| drawn);
+    set_queue_limits(&mut world.places, |drawn| drawn);
 }
 
 /// Gives each running node the queue lengths that `choose` returns for the limits which the seed has drawn for it.
-fn set_queue_limits(world: &mut World, choose: fn(Limits) -> Limits) {
-    for place in &mut world.places {
+fn set_queue_limits(places: &mut [HostState], choose: fn(Limits) -> Limits) {
+    for place in places {
         if let Some(node) = &mut place.node {
             node.set_queue_limits(&choose(place.spec.limits));
         }
