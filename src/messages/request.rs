@@ -201,7 +201,7 @@ pub enum RangeOperation {
 pub enum BatchKind {
     /// Ends transactions, or asks about them. It may be sent again.
     Resolve,
-    /// Stores intents. It is sent at most once.
+    /// Stores intents. It runs at most once.
     Prepare,
     /// Reads keys without locks, and reports for how long they have been unchanged.
     Snapshot,

@@ -204,6 +204,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const WHOLE_OPERANDS: Self = Self::SLOW_DISKS;
 
+    /// Part of level 13: a prepare is numbered, and a head answers one in doubt from the reply log without running it.
+    #[doc(hidden)]
+    pub const RECALLED_PREPARES: Self = Self::SLOW_DISKS;
+
     /// Lets nodes report their replica ports and the closing of their ports, and ask each other for the figures of `INFO`.
     #[doc(hidden)]
     pub const STEADY_ENDPOINTS: Self = Self::SLOW_DISKS;

@@ -9,6 +9,7 @@ use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
 use keyval_types::{Instant, RangeId, ShardId};
 
+use super::commit::CommitStep;
 use super::links::Recipient;
 
 /// A new batch reserves this many bytes, and room for this many items.
@@ -54,7 +55,7 @@ impl CommitBatch {
 
     pub fn into_request(self) -> (RangeRequest, Vec<Recipient>) {
         let operation = RangeOperation::Batch(self.kind, self.payload.freeze());
-        // The router never sends a write twice. The other kinds are safe to resend.
+        // No head runs a write twice. The other kinds are safe to run again.
         (RangeRequest::without_command(self.home, operation, self.kind == BatchKind::Prepare), self.recipients)
     }
 }
@@ -128,5 +129,41 @@ impl Batches {
     pub fn pop(&mut self) -> Option<CommitBatch> {
         self.is_full = false;
         self.open.pop_first().map(|(_, batch)| batch)
+    }
+}
+
+/// The batches that have been submitted to the router, and have no answer yet.
+#[derive(Debug, Default)]
+pub(super) struct SentBatches {
+    /// The recipients of each batch, by its ticket.
+    recipients: BTreeMap<u64, Vec<Recipient>>,
+}
+
+impl SentBatches {
+    pub fn is_empty(&self) -> bool {
+        self.recipients.is_empty()
+    }
+
+    pub fn insert(&mut self, ticket: u64, recipients: Vec<Recipient>) {
+        self.recipients.insert(ticket, recipients);
+    }
+
+    /// The recipients of the batch that was submitted with this ticket, if it was one.
+    pub fn take_recipients(&mut self, ticket: u64) -> Option<Vec<Recipient>> {
+        self.recipients.remove(&ticket)
+    }
+
+    /// The recipients of a batch of prepares that has come into doubt. The later answer to its ticket is that of the recall.
+    pub fn begin_recall(&mut self, ticket: u64) -> Vec<Recipient> {
+        let recipients = self.recipients.get_mut(&ticket).expect("a batch in doubt has no answer yet");
+        let mut in_doubt = Vec::with_capacity(recipients.len());
+        for recipient in recipients {
+            let Recipient::Commit { transaction, id, step: CommitStep::Prepare(part) } = *recipient else {
+                unreachable!("a batch of prepares comes into doubt once");
+            };
+            in_doubt.push(Recipient::Commit { transaction, id, step: CommitStep::LostPrepare(part) });
+            *recipient = Recipient::Commit { transaction, id, step: CommitStep::Recall(part) };
+        }
+        in_doubt
     }
 }

@@ -16,17 +16,18 @@
 //!            └─ one may have ─> cancel at the primary ──> aborted, or committed by recovery
 //! ```
 //!
-//! A prepare is sent at most once, so one that was refused never happens. After an unknown outcome,
+//! A prepare runs at most once, and one that was refused never happens. After an unknown outcome,
 //! recovery may find all intents and commit at any time. One anchor is therefore the *primary*
 //! range, through which both recovery and a cancellation must pass (guard T8).
 //!
 //! A prepare gets its changes in one of three ways ([`Content`]): from steps that the head has run
 //! under locks, from commands that it runs now, or from the commands of an optimistic script, whose
-//! replies it also checks.
+//! replies it also checks. The results of commands come with the verdict. If that is lost, the router
+//! *recalls* it from the shard's reply log, in case recovery commits before the cancellation (guard T23).
 //!
 //! # Invariants
 //!
-//! - Each part is sent one prepare, and gets one verdict.
+//! - Each part is sent one prepare, and gets one verdict. A recall brings only results, and decides nothing.
 //! - The primary range prepares in the last wave, so recovery cannot commit before that is sent.
 //! - An attempt counts as committed only if all parts have prepared, or the primary range says so.
 //! - An attempt counts as aborted only if some part will never prepare, or the primary range says so.
@@ -34,6 +35,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use keyval_engine::commands::cross_range::batch::{Action, Prepare, Share, Verdict};
 use keyval_engine::commands::cross_range::{Division, Finished, Participants};
 use keyval_engine::commands::signal::is_unavailable;
@@ -60,6 +62,10 @@ const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_sec
 pub(super) enum CommitStep {
     /// The request to prepare the part with this index.
     Prepare(usize),
+    /// The same, if its outcome is unknown and the router has begun a recall.
+    LostPrepare(usize),
+    /// The request for the lost verdict of this part.
+    Recall(usize),
     Cancel,
     /// Applies the intent with the published messages, so that they precede the client's later ones.
     Publish,
@@ -76,12 +82,27 @@ pub(super) enum Content {
     Checked { division: Division, finished: Vec<Finished> },
 }
 
+impl Content {
+    fn take_results(&mut self, part: usize, results: &Bytes) {
+        if let Self::Commands { division, missing } = self {
+            *missing -= usize::from(division.take_results(part, results).is_some());
+        }
+    }
+
+    /// Whether the clients' replies need results that a head has not sent.
+    fn lacks_results(&self) -> bool {
+        matches!(self, Self::Commands { division, missing: 1.. } if !division.needs_no_results())
+    }
+}
+
 /// How a commit goes on after a verdict.
 #[derive(Debug)]
 pub(super) enum CommitProgress {
     Waiting,
     /// Call [`Commit::cancel`] after a pause.
     InDoubt,
+    /// The attempt has committed, and the replies wait for a recall.
+    Recalling,
     Committed,
     /// The attempt has certainly not committed, because of this answer. The caller aborts it.
     Failed(Answer),
@@ -109,6 +130,10 @@ pub(super) struct Commit {
     refusal: Option<Answer>,
     /// The first error after which a part may or may not have prepared.
     loss: Option<Reply>,
+    /// How many recalls have no answer yet.
+    recalls: usize,
+    /// Whether the attempt is known to have committed, and waits only for recalls.
+    awaits_results: bool,
 }
 
 impl Commit {
@@ -168,6 +193,8 @@ impl Commit {
             primary_asked: None,
             refusal: None,
             loss: None,
+            recalls: 0,
+            awaits_results: false,
         }
     }
 
@@ -247,9 +274,17 @@ impl Commit {
     ) -> CommitProgress {
         let age = self.primary_asked.map_or(Duration::ZERO, |asked| links.now.instant.since(asked));
         match (step, answer) {
-            (CommitStep::Prepare(part), answer) => {
+            (CommitStep::Prepare(part) | CommitStep::LostPrepare(part), answer) => {
+                self.recalls += usize::from(step == CommitStep::LostPrepare(part));
                 self.note_prepare(part, answer);
                 if self.outstanding > 0 { CommitProgress::Waiting } else { self.end_wave(age, links) }
+            }
+            (CommitStep::Recall(part), answer) => {
+                self.recalls -= 1;
+                if let Ok(Verdict::Prepared(results)) = answer {
+                    self.content.take_results(part, &results);
+                }
+                if self.awaits_results { self.publish(links) } else { CommitProgress::Waiting }
             }
             (CommitStep::Publish, _) => CommitProgress::Committed,
             (_, Ok(Verdict::Committed)) => self.publish(links),
@@ -267,10 +302,7 @@ impl Commit {
             (Ok(Verdict::Prepared(_)), Content::Drafts { tokens, .. }) => {
                 self.parts.part(part).iter().for_each(|range| _ = tokens.remove(range));
             }
-            (Ok(Verdict::Prepared(results)), Content::Commands { division, missing }) => {
-                *missing -= usize::from(division.take_results(part, &results).is_some());
-            }
-            (Ok(Verdict::Prepared(_)), Content::Checked { .. }) => {}
+            (Ok(Verdict::Prepared(results)), content) => content.take_results(part, &results),
             (Err(_), _) if planted::is(Bug::PrepareUnconfirmed) => self.prepared += 1,
             (Err(error), _) if !is_unavailable(&error) => _ = self.loss.get_or_insert(error),
             (refusal, _) => _ = self.refusal.get_or_insert(refusal),
@@ -305,8 +337,10 @@ impl Commit {
     }
 
     /// The attempt has committed.
-    fn publish(&self, links: &mut Links) -> CommitProgress {
+    fn publish(&mut self, links: &mut Links) -> CommitProgress {
+        self.awaits_results = self.recalls > 0 && self.content.lacks_results();
         match self.content {
+            _ if self.awaits_results => CommitProgress::Recalling,
             Content::Drafts { publisher: Some(range), .. } => {
                 links.resolve_alone(Action::Apply, self.id, range, self.recipient(CommitStep::Publish));
                 CommitProgress::Waiting
@@ -321,14 +355,16 @@ impl Commit {
     }
 
     /// Ends a commit that has succeeded, and has its intents applied. There are no results if recovery
-    /// has committed it, and a head's reply was lost.
+    /// has committed it, and a head's reply was lost and could not be recalled.
     pub fn finish(self, links: &mut Links) -> Option<Vec<Finished>> {
         // This goes ahead of the next group's requests, so that those find the keys free.
         links.with_cleanup(|cleanup, links| cleanup.apply(self.id, self.parts, links));
         match self.content {
+            _ if self.content.lacks_results() => None,
             Content::Drafts { finished, .. } | Content::Checked { finished, .. } => Some(finished),
-            Content::Commands { division, missing } => (missing == 0 || division.needs_no_results())
-                .then(|| division.finish(links.locator(Address::Coordinator(Database::ZERO)))),
+            Content::Commands { division, .. } => {
+                Some(division.finish(links.locator(Address::Coordinator(Database::ZERO))))
+            }
         }
     }
 }

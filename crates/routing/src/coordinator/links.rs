@@ -17,7 +17,7 @@ use keyval_wire::codec;
 use smallvec::SmallVec;
 
 use super::Config;
-use super::batches::{Batches, CommitBatch};
+use super::batches::{Batches, CommitBatch, SentBatches};
 use super::cleanup::{Cleanup, Task};
 use super::commit::CommitStep;
 use super::fetches::Fetches;
@@ -127,8 +127,7 @@ pub(super) struct Links {
     submissions: BTreeMap<u64, Submission>,
     cleanup: Cleanup,
     pub batches: Batches,
-    /// The recipients of each batch that has been submitted, by its ticket.
-    sent_batches: BTreeMap<u64, Vec<Recipient>>,
+    pub sent_batches: SentBatches,
 }
 
 impl Links {
@@ -152,7 +151,7 @@ impl Links {
             submissions: BTreeMap::new(),
             cleanup: Cleanup::default(),
             batches: Batches::default(),
-            sent_batches: BTreeMap::new(),
+            sent_batches: SentBatches::default(),
         }
     }
 
@@ -306,11 +305,6 @@ impl Links {
         let ticket = OWN_TICKET | self.next_number();
         self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false });
         ticket
-    }
-
-    /// The recipients of the batch that was submitted with this ticket, if it was one.
-    pub fn take_recipients(&mut self, ticket: u64) -> Option<Vec<Recipient>> {
-        self.sent_batches.remove(&ticket)
     }
 
     /// Submits requests in a router session of their own, so that they queue behind no others.

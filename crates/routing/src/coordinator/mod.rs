@@ -61,8 +61,8 @@ use self::transaction::{Member, Transaction};
 use self::waits::{Action, Waits};
 use crate::Machine;
 use crate::own_limits::OwnLimits;
-use crate::router::diversion::{Run, RunId};
-use crate::router::{self, Effect, Input, Router};
+use crate::router::diversion::{CoordinatorWork, Run, RunId};
+use crate::router::{self, Effect, Input, LostPrepare, Router};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::{Evidence, GroupChange, MoveProgress};
 
@@ -351,12 +351,19 @@ impl Coordinator {
     /// is left to do.
     fn exchange(&mut self, mut start: usize, sends_batches: bool, effects: &mut Vec<Effect>) {
         loop {
+            let CoordinatorWork { lost_prepares, runs } = self.router.take_coordinator_work();
+            // A loss goes first, because the answer to its recall may be among the effects already.
+            for LostPrepare { ticket, loss } in lost_prepares {
+                for recipient in self.links.sent_batches.begin_recall(ticket) {
+                    self.on_item(recipient, Err(loss.clone()));
+                }
+            }
             let is_own = |effect: &mut Effect| matches!(effect, Effect::Answer { ticket, .. } if Links::owns(*ticket));
             for effect in effects.extract_if(start.., is_own) {
                 let Effect::Answer { ticket, place, reply } = effect else { unreachable!("only answers are taken") };
                 self.on_answer(ticket, place, reply);
             }
-            for Run { id, session, requests } in self.router.take_runs() {
+            for Run { id, session, requests } in runs {
                 self.start_pipeline(Owner::Router(id), session, requests);
             }
             self.advance_sweeps();
@@ -378,7 +385,7 @@ impl Coordinator {
     }
 
     fn on_answer(&mut self, ticket: u64, place: u32, reply: Response) {
-        if let Some(recipients) = self.links.take_recipients(ticket) {
+        if let Some(recipients) = self.links.sent_batches.take_recipients(ticket) {
             let reply = reply.into_reply();
             return recipients
                 .into_iter()

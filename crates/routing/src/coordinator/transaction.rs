@@ -265,7 +265,7 @@ impl Transaction {
     /// How an attempt begins (guards T18 and T21). None if there is no memory for its coroutine.
     fn first_phase(&self, id: AttemptId, dictionary: Arc<Dictionary>, links: &mut Links) -> Option<Phase> {
         let may_skip_steps = !self.has_started && self.writes();
-        // A prepare's results exist only in its reply, so a blocking pop could lose its element (guard G37).
+        // A prepare's results may be lost with its reply, and a blocking pop would lose its element (guard G37).
         if may_skip_steps
             && !self.has_script
             && !self.members.iter().any(Member::is_pop)
@@ -491,6 +491,7 @@ impl Transaction {
         match commit.on_answer(step, answer, patience, links) {
             CommitProgress::Waiting => {}
             CommitProgress::InDoubt => self.wait(links),
+            CommitProgress::Recalling => self.has_waited = true,
             CommitProgress::Committed => self.finish_commit(links),
             CommitProgress::Failed(Ok(Verdict::Paused)) => self.restart_later(paused(), links),
             CommitProgress::Failed(Ok(Verdict::Elsewhere)) => self.restart_with_new_table(links),

@@ -21,7 +21,14 @@ use keyval_types::{Instant, RangeId};
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Queue};
-use super::{Effect, Router};
+use super::{Effect, LostPrepare, Router};
+
+/// What the coordinator must take from its router after each step.
+#[derive(Debug)]
+pub(crate) struct CoordinatorWork {
+    pub lost_prepares: Vec<LostPrepare>,
+    pub runs: Vec<Run>,
+}
 
 /// Diverted commands of one batch, to be run in order. Their replies go to [`Router::finish_run`], all at once.
 #[derive(Debug)]
@@ -64,8 +71,11 @@ impl Router {
         !self.diversions.runs.is_empty()
     }
 
-    pub(crate) fn take_runs(&mut self) -> Vec<Run> {
-        std::mem::take(&mut self.diversions.runs)
+    pub(crate) fn take_coordinator_work(&mut self) -> CoordinatorWork {
+        CoordinatorWork {
+            lost_prepares: std::mem::take(&mut self.lost_prepares),
+            runs: std::mem::take(&mut self.diversions.runs),
+        }
     }
 
     /// Answers the commands of a run, each given by its index in the run. The commands behind them go on in the next step.

@@ -81,6 +81,7 @@ mod state;
 mod tests;
 
 pub use deadlines::GRACE;
+pub(crate) use resending::LostPrepare;
 
 /// The router's configuration.
 #[derive(Clone, Copy, Debug)]
@@ -263,6 +264,8 @@ pub struct Router {
     first_unchecked: u64,
     /// When to look again at the sent messages that got more time, with their ids. Some may have been answered since.
     extended: BTreeSet<(Instant, u64)>,
+    /// The prepares that have come into doubt, until the coordinator takes them.
+    lost_prepares: Vec<LostPrepare>,
     diversions: Diversions,
     raw: RawState,
     /// The messages to send at the end of this step.
@@ -347,6 +350,7 @@ impl Router {
             parked_queues: BTreeSet::new(),
             unblocked: Vec::new(),
             failures: Vec::new(),
+            lost_prepares: Vec::new(),
             retries: BTreeSet::new(),
             paused_queues: BTreeSet::new(),
             links: BTreeMap::new(),

@@ -78,7 +78,7 @@ impl Router {
         self.park(now, command, reason, effects);
     }
 
-    /// Gives up on a write without a number that may have been applied, such as a prepare.
+    /// Gives up on a write without a number that may have been applied, such as a pull.
     fn on_unknown_outcome(&mut self, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
         self.refuse_overtaken(command, effects);
         self.refuse(command, reply, effects);
@@ -212,7 +212,7 @@ impl Router {
                 continue;
             }
             if write {
-                if !has_id || peer.is_none() || self.command_deadline(command) <= now {
+                if !self.can_take_back(command) || peer.is_none() || self.command_deadline(command) <= now {
                     stay.insert(queue);
                     continue;
                 }

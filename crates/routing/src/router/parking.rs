@@ -101,7 +101,7 @@ impl Router {
     }
 
     /// Whether a command may have taken an element for a blocked client. Giving it up would lose
-    /// that element, so it cannot be withdrawn. A coordinator has no other numbered commands.
+    /// that element, so it cannot be withdrawn. A coordinator withdraws no other numbered commands.
     fn is_pop_in_doubt(&self, command: CommandId) -> bool {
         self.batches[&command.batch].session & OWN_SESSION != 0 && self.entry(command).numbering.is_in_doubt()
     }

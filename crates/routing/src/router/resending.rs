@@ -4,6 +4,8 @@
 //! - A command keeps its number through all its sends, and its batch holds the low-water mark until its last reply.
 //! - A raw command in doubt comes with the id of its first send. A direct write keeps the sender and the mark of its session.
 //! - A command is *in doubt* once one of its sends has had an unknown outcome. Such a write gets its reply or `UNCERTAIN`.
+//! - A prepare in doubt is sent again only to *recall* its reply, and no head runs it then (guard T23). Its coordinator learns of
+//!   the doubt at once, so that it can cancel the commit and free the keys without waiting for that head.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +14,9 @@ use keyval_engine::commands::errors;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;
-use keyval_messages::request::RangeOperation;
-use keyval_messages::request::RangeRequest;
+use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
-use keyval_types::{Generation, Incarnation, Instant, NodeId, RangeId};
+use keyval_types::{FeatureLevel, Generation, Incarnation, Instant, NodeId, RangeId};
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Entry};
@@ -37,6 +38,14 @@ pub(super) fn is_head_lost(
         current.is_some_and(|it| (it.node, it.incarnation) != head && !dictionary.is_dead(it.node, it.incarnation))
     };
     dictionary.is_dead(head.0, head.1) || is_suspect() && ranges.all(has_moved)
+}
+
+/// A prepare that has come into doubt. Its ticket is answered later, with the result of the recall.
+#[derive(Debug)]
+pub(crate) struct LostPrepare {
+    pub ticket: u64,
+    /// The `UNCERTAIN` error that describes the loss.
+    pub loss: Reply,
 }
 
 /// What the router knows about the number of a command.
@@ -95,11 +104,30 @@ fn is_internal(request: &RangeRequest) -> bool {
     request.operation != RangeOperation::Command
 }
 
+fn is_prepare(request: &RangeRequest) -> bool {
+    matches!(request.operation, RangeOperation::Batch(BatchKind::Prepare, _))
+}
+
 impl Router {
     /// Whether a command carries an id when it is sent to its head now.
     pub(super) fn needs_id(&self, command: CommandId) -> bool {
         let numbering = &self.entry(command).numbering;
-        numbering.has_id() || numbering.is_wanted && self.dictionary().is_some_and(exactly_once::needs_numbers)
+        if numbering.has_id() {
+            return true;
+        }
+        let Some(dictionary) = self.dictionary().filter(|known| exactly_once::needs_numbers(known)) else {
+            return false;
+        };
+        // A head of an older level would run the recall of a prepare.
+        numbering.is_wanted
+            || is_prepare(self.request(command)) && dictionary.feature_level() >= FeatureLevel::RECALLED_PREPARES
+    }
+
+    /// Whether a write in flight may be sent to a new head before the old one replies. A new head would not run a prepare, so
+    /// taking one back would only abort its transactions.
+    pub(super) fn can_take_back(&self, command: CommandId) -> bool {
+        let numbering = &self.entry(command).numbering;
+        numbering.has_id() && (numbering.is_in_doubt() || !is_prepare(self.request(command)))
     }
 
     /// The id for the next send of a command to the head of `range`.
@@ -131,11 +159,14 @@ impl Router {
     /// Holds a numbered command whose outcome is unknown, to send it again. Its batch is forwarded from now on, also on the cluster
     /// port: a redirected client could run the command twice, or a later one ahead of it.
     pub(super) fn park_in_doubt(&mut self, now: Instant, command: CommandId, loss: Reply, effects: &mut Vec<Effect>) {
+        let is_prepare = is_prepare(self.request(command));
         let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
         batch.forwards = true;
-        let earlier = batch.commands[command.index as usize].numbering.loss.replace(loss);
-        // A coordinator's only numbered commands are its tries for blocked clients.
-        if earlier.is_none() && batch.session & OWN_SESSION != 0 {
+        let is_first_loss = batch.commands[command.index as usize].numbering.loss.replace(loss.clone()).is_none();
+        if is_first_loss && is_prepare {
+            self.lost_prepares.push(LostPrepare { ticket: batch.ticket, loss });
+        } else if is_first_loss && batch.session & OWN_SESSION != 0 {
+            // A coordinator's only other numbered commands are its tries for blocked clients.
             batch.deadline = batch.deadline.max(now + POP_PATIENCE);
         }
         self.park(now, command, ParkReason::Lost, effects);

@@ -92,9 +92,9 @@ fn request(key: &str, write: bool) -> RangeRequest {
     RangeRequest::command(RangeId::of_key(key.as_bytes(), RANGES as usize), words.into(), write)
 }
 
-/// A write that gets no number: a prepare for the range of this key.
+/// A write that gets no number: a pull for the range of this key.
 fn unnumbered(key: &str) -> RangeRequest {
-    RangeRequest { operation: RangeOperation::Batch(BatchKind::Prepare, Vec::new().into()), ..request(key, true) }
+    RangeRequest { operation: RangeOperation::Pull(Default::default()), ..request(key, true) }
 }
 
 /// A `SET` with a value of this size.

@@ -20,7 +20,7 @@ fn moved() -> Outcome {
 }
 
 fn only_run(case: &mut Case) -> Run {
-    let [run] = <[Run; 1]>::try_from(case.router.take_runs()).expect("one run");
+    let [run] = <[Run; 1]>::try_from(case.router.take_coordinator_work().runs).expect("one run");
     run
 }
 

@@ -22,7 +22,7 @@ fn the_unsent_commands_of_a_batch_are_refused_behind_an_uncertain_write() {
         1,
         &[
             RangeRequest {
-                operation: RangeOperation::Batch(BatchKind::Prepare, vec![0; MAX_MESSAGE_BYTES].into()),
+                operation: RangeOperation::Pull([vec![0; MAX_MESSAGE_BYTES].into()].into()),
                 ..unnumbered("a")
             },
             unnumbered("a"),

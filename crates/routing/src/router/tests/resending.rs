@@ -1,6 +1,7 @@
 //! Tests that numbered commands are resent when their outcome is unknown.
 
 use keyval_messages::request::{BlockingStep, RangeOperation, WaiterId};
+use keyval_types::FeatureLevel;
 
 use super::*;
 use crate::router::resending::is_head_lost;
@@ -31,6 +32,39 @@ fn nothing_is_numbered_on_one_node() {
     alone.roster.retain(|node, _| *node == ME);
     case.step(adopt(alone));
     assert_eq!(ids(&case.submit(1, &[request("a", true)])), [None]);
+}
+
+fn prepare() -> RangeRequest {
+    RangeRequest { operation: RangeOperation::Batch(BatchKind::Prepare, Vec::new().into()), ..request("a", true) }
+}
+
+#[test]
+fn the_loss_of_a_prepare_is_reported_once_and_its_reply_is_recalled() {
+    let mut case = Case::new(Some(TWO));
+    let first = only_id(&case.submit(1, &[prepare()]));
+    for reports in [1, 0] {
+        assert_eq!(answers(&case.step(Input::LinkDown(TWO))), []);
+        assert_eq!(case.router.take_coordinator_work().lost_prepares.len(), reports);
+        let recall = only_id(&case.until(case.now + PARK / 4));
+        assert_eq!((recall.number, recall.attempt), (first.number, IN_DOUBT));
+    }
+}
+
+#[test]
+fn a_prepare_waits_for_the_reply_of_its_old_head() {
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[prepare()]);
+    assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), []);
+    assert_eq!(first_reply(&case.carried(TWO, 1, vec![ok()])), "OK");
+}
+
+#[test]
+fn a_prepare_is_not_sent_again_while_a_head_could_run_it_twice() {
+    let mut case = Case::new(Some(TWO));
+    case.step(adopt(dictionary(2, Some(TWO)).with_feature_level(FeatureLevel(12))));
+    assert_eq!(ids(&case.submit(1, &[prepare()])), [None]);
+    assert!(first_reply(&case.step(Input::LinkDown(TWO))).starts_with("UNCERTAIN"));
+    assert_eq!(sent(&case.until(case.now + PARK)), []);
 }
 
 #[test]

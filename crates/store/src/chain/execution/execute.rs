@@ -270,7 +270,7 @@ impl Executor {
 
     /// Answers a numbered command from the reply log. None if the command may run.
     #[inline]
-    fn repeat_reply(
+    pub(super) fn repeat_reply(
         &mut self,
         replication: &mut Replication,
         id: &WriteId,
@@ -386,7 +386,7 @@ fn has_dirty_key(replication: &Replication, invocation: &Invocation<'_>) -> bool
 
 /// Adds a reply to the reply log, with the last entry of the write that follows.
 #[inline]
-fn record_reply(
+pub(super) fn record_reply(
     replication: &mut Replication,
     (id, invocation): (&WriteId, &Invocation<'_>),
     has_changes: bool,

@@ -188,7 +188,7 @@ impl RequestKind {
             self,
             Self::Blocking(..)
                 | Self::Participant(_)
-                | Self::Batch(_)
+                | Self::Batch(BatchKind::Resolve | BatchKind::Snapshot | BatchKind::Fetch)
                 | Self::Listing { .. }
                 | Self::Pull
                 | Self::ReadMoving { .. }

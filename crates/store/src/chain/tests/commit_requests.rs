@@ -17,12 +17,21 @@ fn batch(kind: BatchKind, fill: impl FnOnce(&mut BytesMut)) -> RangeRequest {
 }
 
 pub(super) fn prepare_request(id: AttemptId, token: LockToken) -> RangeRequest {
+    prepare_with(id, |item| Share::put_draft(R, token, item))
+}
+
+/// A prepare that needs no locks, because it has no commands.
+pub(super) fn empty_prepare_request(id: AttemptId) -> RangeRequest {
+    prepare_with(id, |item| Share::put_anchor(R, item))
+}
+
+fn prepare_with(id: AttemptId, put_share: impl FnOnce(&mut BytesMut)) -> RangeRequest {
     let ranges = [R, PRIMARY];
     let mut participants = Vec::new();
     Participants::put(PRIMARY, ranges.into_iter(), &ranges, &mut participants);
     batch(BatchKind::Prepare, |item| {
         Prepare::put_header(id, 0, &participants, item);
-        Share::put_draft(R, token, item);
+        put_share(item);
     })
 }
 

@@ -1,10 +1,13 @@
 //! Tests that a numbered command runs at most once. The sender is node C, which holds no replica unless a test says so.
 
+use keyval_engine::commands::cross_range::batch::{Action, Verdict};
 use keyval_engine::commands::signal::error_text;
 use keyval_engine::commands::{Call, ReplyWriter};
+use keyval_messages::cross_range::AttemptId;
 use keyval_messages::response::ErrorCode;
 use keyval_types::Generation;
 
+use super::commit_requests::{empty_prepare_request, resolve_request};
 use super::membership::restart_from_dropped_replica;
 use super::*;
 use crate::direct::{Client, DirectCall, Execution};
@@ -85,6 +88,31 @@ fn a_new_head_answers_a_replicated_write_from_its_log_and_runs_a_lost_one() {
     assert_eq!(resend(&mut mesh, B, 1, "INCR n"), integer(1));
     assert_eq!(resend(&mut mesh, B, 2, "INCR n"), integer(2));
     assert_eq!(mesh.read(B, "n").as_deref(), Some("2"));
+}
+
+#[test]
+fn a_new_head_recalls_the_verdict_on_a_replicated_prepare_and_does_not_run_a_lost_one() {
+    let attempt = |serial| AttemptId { node: C, incarnation: Incarnation(1), worker: 0, serial };
+    let prepare = |id: WriteId| RangeRequest { id: Some(id), ..empty_prepare_request(attempt(id.number)) };
+    let ask = |mesh: &mut TestMesh, at, request| {
+        let ticket = start(mesh, at, vec![request]);
+        mesh.deliver();
+        ticket
+    };
+    let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
+    let [replicated, lost] = [1, 2].map(|number| prepare(first(&mesh, number)));
+    ask(&mut mesh, A, replicated);
+    mesh.break_link(A, B);
+    ask(&mut mesh, A, lost);
+    fail_over(&mut mesh, &[B]);
+
+    let [replicated, lost] = [1, 2].map(|number| prepare(in_doubt(&mesh, number)));
+    let ticket = ask(&mut mesh, B, replicated);
+    assert_eq!(mesh.verdict(ticket), Verdict::Prepared(Bytes::new()));
+    let ticket = ask(&mut mesh, B, lost);
+    assert!(has_code(mesh.outcomes.remove(&ticket), "UNCERTAIN"));
+    let ticket = ask(&mut mesh, B, resolve_request(Action::Probe, attempt(2)));
+    assert_eq!(mesh.verdict(ticket), Verdict::Aborted);
 }
 
 #[test]

@@ -5,6 +5,8 @@
 //!   so that a range has one entry for all of them.
 //! - The reply waits until every write that it reflects is clean (guard G11 in docs/internals/protocol.md).
 //!   A fetch does not, because its values are only guesses (guard T21).
+//! - The reply to a numbered batch of prepares goes into the reply log. One that is sent again in
+//!   doubt gets that reply or `UNCERTAIN`, and never runs (guard T23).
 
 mod prepare;
 mod resolve;
@@ -15,13 +17,16 @@ use keyval_engine::commands::cross_range::batch::{Verdict, items, put_item};
 use keyval_engine::commands::{ChangeLog, ReplyWriter};
 use keyval_messages::client::Reply;
 use keyval_messages::request::BatchKind;
+use keyval_messages::write_id::Attempt;
 use keyval_types::RangeId;
 
 pub(crate) use resolve::CommitLeases;
 
 use crate::chain::context::Context;
 use crate::chain::execution::Executor;
-use crate::chain::execution::execute::{Admission, Blocked, Invocation, Operation, Status, require};
+use crate::chain::execution::execute::{
+    Admission, Blocked, Invocation, Operation, Status, record_reply, require, take_reply,
+};
 use crate::chain::execution::groups::is_stale_coordinator;
 use crate::chain::execution::replies::ReplyKind;
 use keyval_replication::Replication;
@@ -57,6 +62,16 @@ impl Executor {
         let writes = kind == BatchKind::Prepare && !is_paused;
         let invocation = Invocation { operation: Operation::Participant, writes, replica_reads: false, ..*invocation };
         let admission = self.admit(replication, &invocation, ctx)?;
+        if let Some(id) = invocation.id {
+            if let Some(status) = self.repeat_reply(replication, id, &invocation, admission, reply, ctx)? {
+                return Ok(status);
+            }
+            // A failover may have kept the first writes of a large batch, and lost the last one with the reply.
+            if matches!(id.attempt, Attempt::InDoubt(_)) {
+                reply.replace(Reply::error("UNCERTAIN the range has no reply to this prepare"));
+                return Ok(Status::Replied);
+            }
+        }
         require(self.has_reply_room(ctx) && (kind != BatchKind::Resolve || replication.accepts_writes(ctx)))?;
         let is_read = matches!(kind, BatchKind::Snapshot | BatchKind::Fetch);
         let mut batch = BatchRun {
@@ -70,22 +85,25 @@ impl Executor {
         };
         let mut verdicts = BytesMut::with_capacity(if is_read { 4 * payload.len() } else { 256 });
         for item in items(payload) {
-            put_item(&mut verdicts, |output| batch.execute_item((kind, is_paused), item, output, ctx));
             if batch.unwritten_bytes >= MAX_WRITE_BYTES {
                 batch.commit(ctx);
             }
+            put_item(&mut verdicts, |output| batch.execute_item((kind, is_paused), item, output, ctx));
+        }
+        reply.replace(Reply::Bulk(verdicts.freeze()));
+        if let Some(id) = invocation.id {
+            let has_changes = batch.gather_changes(ctx.shared.change_log());
+            record_reply(batch.replication, (id, &invocation), has_changes, reply, ctx);
         }
         batch.commit(ctx);
         let must_wait = batch.saw_dirty && !batch.replication.is_clean();
-        let verdicts = Reply::Bulk(verdicts.freeze());
         if !is_read {
             self.audit.note_records(ctx);
         }
         if admission.may_reply && !must_wait {
-            reply.replace(verdicts);
             return Ok(Status::Replied);
         }
-        self.reply_later(replication, invocation.reply_to, verdicts.into(), ReplyKind::of(writes), ctx);
+        self.reply_later(replication, invocation.reply_to, take_reply(reply), ReplyKind::of(writes), ctx);
         Ok(Status::Waiting)
     }
 }
@@ -121,17 +139,26 @@ impl BatchRun<'_> {
         if ranges.all(is_at_hand) { Ok(()) } else { Err(Verdict::Elsewhere) }
     }
 
-    /// Makes the changes of the items so far one write, if there are any, and has its messages follow it.
-    fn commit(&mut self, ctx: &mut Context) {
-        let log = ctx.shared.change_log();
+    /// Puts the changes of the items so far into the store's change log, sorted by range. Returns whether there are any.
+    fn gather_changes(&mut self, log: &mut ChangeLog) -> bool {
         if let Some(prepared) = self.prepared.take() {
             assert!(log.is_empty(), "a trial has left changes");
             log.join(prepared);
         }
+        let has_changes = !log.is_empty();
+        if has_changes {
+            log.sort_by_range();
+        }
+        has_changes
+    }
+
+    /// Makes the changes of the items so far one write, if there are any, and has its messages follow it.
+    fn commit(&mut self, ctx: &mut Context) {
+        let log = ctx.shared.change_log();
+        let has_changes = self.gather_changes(log);
         self.unwritten_bytes = 0;
         let messages = log.outbox.take();
-        if !log.is_empty() {
-            log.sort_by_range();
+        if has_changes {
             self.executor.commit(self.replication, &self.invocation, self.admission, ctx);
             ctx.shared.transactions.writes += 1;
         }
