@@ -116,6 +116,22 @@ fn a_new_head_recalls_the_verdict_on_a_replicated_prepare_and_does_not_run_a_los
 }
 
 #[test]
+fn a_new_head_answers_no_recall_before_the_leases_of_the_old_one_have_expired() {
+    let mut mesh = TestMesh::chain_of(&[A, B, C], 3, 3);
+    mesh.serving(&[B, C]);
+    mesh.adopt_all();
+    mesh.lease_all();
+    mesh.deliver();
+    let attempt = AttemptId { node: C, incarnation: Incarnation(1), worker: 0, serial: 1 };
+    let recall = RangeRequest { id: Some(in_doubt(&mesh, 1)), ..empty_prepare_request(attempt) };
+    let ticket = start(&mut mesh, B, vec![recall]);
+    mesh.deliver();
+    assert_eq!(mesh.outcome(ticket), None);
+    settle(&mut mesh);
+    assert!(has_code(mesh.outcomes.remove(&ticket), "UNCERTAIN"));
+}
+
+#[test]
 fn the_error_of_a_script_is_no_signal_when_it_comes_from_the_log() {
     let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
     let is_in_range = |key: &String| RangeId::of_key(key.as_bytes(), mesh.dictionary.sharded_ranges()) == R;

@@ -68,8 +68,14 @@ impl Executor {
             }
             // A failover may have kept the first writes of a large batch, and lost the last one with the reply.
             if matches!(id.attempt, Attempt::InDoubt(_)) {
-                reply.replace(Reply::error("UNCERTAIN the range has no reply to this prepare"));
-                return Ok(Status::Replied);
+                let unknown = Reply::error("UNCERTAIN the range has no reply to this prepare");
+                if admission.may_reply {
+                    reply.replace(unknown);
+                    return Ok(Status::Replied);
+                }
+                require(self.has_reply_room(ctx))?;
+                self.reply_later(replication, invocation.reply_to, unknown.into(), ReplyKind::of(writes), ctx);
+                return Ok(Status::Waiting);
             }
         }
         require(self.has_reply_room(ctx) && (kind != BatchKind::Resolve || replication.accepts_writes(ctx)))?;
