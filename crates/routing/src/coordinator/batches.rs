@@ -153,7 +153,8 @@ impl SentBatches {
         self.recipients.remove(&ticket)
     }
 
-    /// The recipients of a batch of prepares that has come into doubt. The later answer to its ticket is that of the recall.
+    /// Returns the recipients that must learn that the reply to a batch of prepares was lost. The
+    /// batch stays, and the router's later answer to its ticket goes to their [`CommitStep::Recall`].
     pub fn begin_recall(&mut self, ticket: u64) -> Vec<Recipient> {
         let recipients = self.recipients.get_mut(&ticket).expect("a batch in doubt has no answer yet");
         let mut in_doubt = Vec::with_capacity(recipients.len());

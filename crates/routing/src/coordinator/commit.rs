@@ -62,9 +62,9 @@ const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_sec
 pub(super) enum CommitStep {
     /// The request to prepare the part with this index.
     Prepare(usize),
-    /// The same, if its outcome is unknown and the router has begun a recall.
+    /// The prepare of this part, if its reply was lost. An answer to [`Self::Recall`] follows.
     LostPrepare(usize),
-    /// The request for the lost verdict of this part.
+    /// The resent prepare of this part, which only fetches the lost verdict from the reply log.
     Recall(usize),
     Cancel,
     /// Applies the intent with the published messages, so that they precede the client's later ones.

@@ -40,7 +40,8 @@ pub(super) fn is_head_lost(
     dictionary.is_dead(head.0, head.1) || is_suspect() && ranges.all(has_moved)
 }
 
-/// A prepare that has come into doubt. Its ticket is answered later, with the result of the recall.
+/// A batch of prepares whose reply was lost. The router answers its ticket later, with the recalled
+/// reply or an error.
 #[derive(Debug)]
 pub(crate) struct LostPrepare {
     pub ticket: u64,

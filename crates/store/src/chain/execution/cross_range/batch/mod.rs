@@ -5,8 +5,8 @@
 //!   so that a range has one entry for all of them.
 //! - The reply waits until every write that it reflects is clean (guard G11 in docs/internals/protocol.md).
 //!   A fetch does not, because its values are only guesses (guard T21).
-//! - The reply to a numbered batch of prepares goes into the reply log. One that is sent again in
-//!   doubt gets that reply or `UNCERTAIN`, and never runs (guard T23).
+//! - The reply to a numbered batch of prepares goes into the reply log. A batch that is resent after
+//!   an unknown outcome gets that reply or `UNCERTAIN`, and never runs (guard T23).
 
 mod prepare;
 mod resolve;
@@ -66,7 +66,8 @@ impl Executor {
             if let Some(status) = self.repeat_reply(replication, id, &invocation, admission, reply, ctx)? {
                 return Ok(status);
             }
-            // A failover may have kept the first writes of a large batch, and lost the last one with the reply.
+            // A resent batch must not run, although the log has no reply to it. A large batch takes
+            // several writes, and a failover may have lost only the last, which carries the reply.
             if matches!(id.attempt, Attempt::InDoubt(_)) {
                 let unknown = Reply::error("UNCERTAIN the range has no reply to this prepare");
                 if admission.may_reply {
