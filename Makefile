@@ -31,7 +31,7 @@ CARGO_TEST = TMPDIR=$(TEST_TMPDIR) $(CARGO) test --locked
 RUN_STAGES = TEST_TMPDIR=$(TEST_TMPDIR) CARGO=$(CARGO)
 
 # Tests without a mesh that take more than a few seconds. `make check` leaves them to `make test` and `make test-rest`.
-SLOWER_TESTS := actor_sim:: ::exhaustive:: exports:: ::random:: postgres:: power_goes_off regress:: scenarios:: tutorial::
+SLOWER_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes_off regress:: scenarios:: tutorial::
 
 UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
 SCRIPTS = .ci/run .ci/install .ci/environment $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))

@@ -12,6 +12,7 @@ case $version in
     0.4.0) commit=50a668ea ;;
     0.5.0) commit=ffbe50d8 ;;
     0.6.0) commit=f287f500 ;;
+    0.7.0) commit=26b9e0bc ;;
     *) echo "unknown release: $version" >&2 && exit 2 ;;
 esac
 root=$(cd "$(dirname "$0")/.." && pwd)

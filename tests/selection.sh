@@ -11,10 +11,10 @@ cargo=${CARGO:-cargo}
 export TMPDIR=${TEST_TMPDIR:-${TMPDIR:-/tmp}}
 process_threads=$((3 * $(nproc) / 2))
 
-# The part of tests/quick.sh: these process tests, the seeds below this one, and all offline tests but those that take a minute or need OpenSSL.
+# The part of tests/quick.sh: these process tests, the seeds below this one, and all offline tests but those that need OpenSSL.
 mapfile -t feature_tests < <(grep '^[a-z]' tests/features.txt)
 first_seeds_end=5
-offline_left_out=(repository::exports:: command_line::init::)
+offline_left_out=(command_line::init::)
 
 keyval() {
   "${CARGO_TARGET_DIR:-target}/debug/keyval" "$@"

@@ -162,7 +162,7 @@ spec:
               app: keyval
       containers:
         - name: keyval
-          image: "registry.example/keyval:0.7.0"
+          image: "registry.example/keyval:0.8.0"
           imagePullPolicy: IfNotPresent
           # Only pod 0 may found a mesh. Kubernetes expands "$(POD)"; the shell expands "$POD".
           command: ["/bin/sh", "-c"]

@@ -220,9 +220,12 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const SLOW_DISKS: Self = Self(13);
 
+    /// Records each node's host in the dictionary, as a failure domain below the zone.
+    pub const HOSTS: Self = Self(14);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::SLOW_DISKS;
+    pub const HIGHEST: Self = Self::HOSTS;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {

@@ -32,7 +32,7 @@ use super::{Entry, Keyspace, Kind, Ledger};
 use crate::values::stream;
 
 const _: () = assert!(
-    FeatureLevel::HIGHEST.0 == 13,
+    FeatureLevel::HIGHEST.0 == 14,
     "add the new level's records to `level_of`, and rewrite them in `Downgrade` and `updates::Reader`"
 );
 
