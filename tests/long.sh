@@ -13,7 +13,7 @@ choose_parts "$@"
 
 build() {
   cargo_test --no-run --lib --test cluster --test differential || return
-  if is_chosen upgrade; then tests/released-binary.sh 0.5.0 && tests/released-binary.sh 0.6.0 || return; fi
+  if is_chosen upgrade; then for version in 0.5.0 0.6.0 0.7.0; do tests/released-binary.sh $version || return; done; fi
   if is_chosen cluster || is_chosen spread || is_chosen alone; then tests/programs/install.sh; fi
 }
 

@@ -22,7 +22,7 @@ further_lints() {
 
 slow_process_tests() {
   local version
-  for version in 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0; do tests/released-binary.sh $version || return; done
+  for version in 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0 0.7.0; do tests/released-binary.sh $version || return; done
   with_release run_ignored weekly 1 --test cluster
 }
 

@@ -15,7 +15,7 @@ skip() {
 [ -e /sys/fs/cgroup/memory/memory.limit_in_bytes ] || skip "it needs cgroup v1"
 
 binary=$(realpath "${KEYVAL_BINARY:-${CARGO_TARGET_DIR:-target}/release/keyval}")
-released=$(tests/released-binary.sh 0.6.0)
+released=$(tests/released-binary.sh 0.7.0)
 KEYVAL_KUBERNETES=$(realpath -m "${KEYVAL_KUBERNETES:-target/kubernetes}")
 export KEYVAL_KUBERNETES
 tests/kubernetes/install.sh

@@ -22,7 +22,7 @@ from release import Failure, Release, check, get, is_ready, run, until
 from resp import ReplyError
 
 CHART = Path("docker/kubernetes/chart")
-RELEASED_CHART = Path("tests/fixtures/chart-0.6.0.tar.gz")
+RELEASED_CHART = Path("tests/fixtures/chart-0.7.0.tar.gz")
 
 VALUES = {
     "image": {"repository": images.REPOSITORY, "tag": "new"},
@@ -288,7 +288,7 @@ def upgrade_from_release() -> None:
     """Follows docs/kubernetes.md."""
     values = VALUES | {"image": {"repository": images.REPOSITORY, "tag": "released"}}
     release = install("keyval-old", RELEASED_CHART, values)
-    with under_load(release, "upgrade from 0.6.0"):
+    with under_load(release, "upgrade from 0.7.0"):
         old_pods = release.uids()
         upgrade(release, "image.tag=new")
         release.settle(3, old_pods)

@@ -15,8 +15,14 @@ use crate::mesh::{Mesh, until};
 use crate::placement::pinned::{self, ask, connect, expect};
 use crate::upgrades::fixture::unpack;
 
-pub const FIXTURES: [&str; 5] =
-    ["operations-9", "0.3.0-operations", "0.4.0-operations", "0.5.0-operations", "0.6.0-operations"];
+pub const FIXTURES: [&str; 6] = [
+    "operations-9",
+    "0.3.0-operations",
+    "0.4.0-operations",
+    "0.5.0-operations",
+    "0.6.0-operations",
+    "0.7.0-operations",
+];
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A mesh with the fixture in its folder, and no node yet. Its own failure timeout differs from the stored one.

@@ -248,9 +248,17 @@ fn backups_exports_and_dumps_keep_each_key_in_its_database() {
 /// `tests/fixtures/generate-databases.sh` made the fixtures.
 #[test]
 fn backups_and_both_export_forms_of_earlier_builds_load_into_their_databases() {
-    ["feature-level-5", "0.2.0-databases", "0.3.0-databases", "0.4.0-databases", "0.5.0-databases", "0.6.0-databases"]
-        .into_iter()
-        .for_each(assert_fixture_loads);
+    [
+        "feature-level-5",
+        "0.2.0-databases",
+        "0.3.0-databases",
+        "0.4.0-databases",
+        "0.5.0-databases",
+        "0.6.0-databases",
+        "0.7.0-databases",
+    ]
+    .into_iter()
+    .for_each(assert_fixture_loads);
 }
 
 fn assert_fixture_loads(fixture: &str) {

@@ -130,6 +130,11 @@ fn data_directories_of_0_6_0_serve_every_key() {
 }
 
 #[test]
+fn data_directories_of_0_7_0_serve_every_key() {
+    assert_data_directories_open("0.7.0");
+}
+
+#[test]
 fn data_directories_of_feature_level_2_serve_every_key() {
     assert_data_directories_open("feature-level-2");
 }
@@ -143,6 +148,7 @@ fn released_backups_and_both_export_forms_load_whole() {
     assert_files_load(&mesh, "0.4.0");
     assert_files_load(&mesh, "0.5.0");
     assert_files_load(&mesh, "0.6.0");
+    assert_files_load(&mesh, "0.7.0");
 }
 
 fn assert_files_load(mesh: &Mesh, fixture: &str) {
@@ -342,4 +348,9 @@ fn a_data_directory_of_0_5_0_keeps_all_its_state() {
 #[test]
 fn a_data_directory_of_0_6_0_keeps_all_its_state() {
     assert_keeps_the_state_of_level_10("0.6.0-state");
+}
+
+#[test]
+fn a_data_directory_of_0_7_0_keeps_all_its_state() {
+    assert_keeps_the_state_of_level_10("0.7.0-state");
 }

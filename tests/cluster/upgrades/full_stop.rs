@@ -12,7 +12,7 @@ use crate::client::Reply;
 use crate::copying::backup::verify;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::upgrades::fixture::{assert_serves_fixture, start_fixture};
-use crate::upgrades::releases::{Release, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6};
+use crate::upgrades::releases::{Release, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7};
 use crate::upgrades::rolling::{assert_exits_with, replace};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -101,6 +101,11 @@ fn the_prepared_transactions_of_0_5_0_end_whole_with_all_nodes_and_with_one_gone
 #[test]
 fn the_prepared_transactions_of_0_6_0_end_whole_with_all_nodes_and_with_one_gone() {
     assert_crashed_mesh_opens(V0_6);
+}
+
+#[test]
+fn the_prepared_transactions_of_0_7_0_end_whole_with_all_nodes_and_with_one_gone() {
+    assert_crashed_mesh_opens(V0_7);
 }
 
 #[test]

@@ -26,6 +26,7 @@ pub const V0_3: Release = Release { version: "0.3.0", level: FeatureLevel(9) };
 pub const V0_4: Release = Release { version: "0.4.0", level: FeatureLevel(10) };
 pub const V0_5: Release = Release { version: "0.5.0", level: FeatureLevel(11) };
 pub const V0_6: Release = Release { version: "0.6.0", level: FeatureLevel(12) };
+pub const V0_7: Release = Release { version: "0.7.0", level: FeatureLevel(13) };
 
 impl Release {
     pub fn binary(self) -> PathBuf {
@@ -39,7 +40,7 @@ impl Release {
 }
 
 pub fn is_released_binary(path: &Path) -> bool {
-    is_binary_of(&[V0_1, V0_2, V0_3, V0_4, V0_5, V0_6], path)
+    is_binary_of(&[V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7], path)
 }
 
 /// Whether the binary is of a release that is always spread, and refuses `placement.spread`.

@@ -13,7 +13,7 @@ use crate::client::{Client, Reply};
 use crate::copying::backup::verify;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::support::background_threads::{BackgroundThreads, StopSignal};
-use crate::upgrades::releases::{Release, V0_1, V0_6};
+use crate::upgrades::releases::{Release, V0_1, V0_6, V0_7};
 
 const NODES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -194,6 +194,12 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
 #[ignore = "upgrade: make test-long"]
 fn a_mesh_of_0_6_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_6);
+}
+
+#[test]
+#[ignore = "upgrade: make test-long"]
+fn a_mesh_of_0_7_0_is_upgraded_node_by_node_without_losing_a_write() {
+    assert_upgrades_without_losing_a_write(V0_7);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::copying::backup::verify;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::placement::shards::set_spread;
 use crate::support::background_threads::{BackgroundThreads, StopSignal};
-use crate::upgrades::releases::V0_6;
+use crate::upgrades::releases::V0_7;
 use crate::upgrades::rolling::replace;
 
 const NODES: usize = 3;
@@ -101,8 +101,8 @@ fn settle(mesh: &Mesh, rounds: &[AtomicU64; NODES]) {
 
 #[test]
 #[ignore = "upgrade: make test-long"]
-fn no_transaction_is_lost_or_torn_by_an_upgrade_from_0_6_0_with_kills() {
-    let old = V0_6.binary();
+fn no_transaction_is_lost_or_torn_by_an_upgrade_from_0_7_0_with_kills() {
+    let old = V0_7.binary();
     let new = PathBuf::from(binary());
     let plan = Plan::of(NODES, 2).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__MESH__RANGES", "64");
     let mut mesh = Mesh::without_nodes(plan.with("KEYVAL__GROUPS__AUTO", "false"));

@@ -17,13 +17,14 @@ use crate::upgrades::fixture::unpack;
 use crate::values::Noise;
 
 /// Made by `tests/fixtures/generate-collections.sh`.
-const FIXTURES: [&str; 6] = [
+const FIXTURES: [&str; 7] = [
     "feature-level-4",
     "0.2.0-collections",
     "0.3.0-collections",
     "0.4.0-collections",
     "0.5.0-collections",
     "0.6.0-collections",
+    "0.7.0-collections",
 ];
 
 /// The command that writes each kind of file, the one that loads it, and its name.

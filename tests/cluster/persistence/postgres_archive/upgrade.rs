@@ -73,6 +73,11 @@ fn a_database_of_0_6_0_opens_whole() {
 }
 
 #[test]
+fn a_database_of_0_7_0_opens_whole() {
+    assert_fixture_opens("0.7.0-postgres", 4);
+}
+
+#[test]
 #[ignore = "weekly: make test-weekly"]
 fn a_released_mesh_keeps_working_beside_an_upgraded_one() {
     let Some(server) = Server::start() else { return };

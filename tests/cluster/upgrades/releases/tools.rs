@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::data::{PATIENCE, ROUND_KEY, add_group, connect, fill, plan, play_round, run, start};
-use super::{Release, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6};
+use super::{Release, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7};
 use crate::copying::backup::json;
 use crate::mesh::{Mesh, binary, until};
 use crate::support::background_threads::BackgroundThreads;
@@ -177,10 +177,26 @@ fn the_tools_of_0_6_0_copy_every_type() {
 
 #[test]
 #[ignore = "upgrade: make test-long"]
+fn the_tools_of_0_7_0_copy_every_type() {
+    check_copies(&V0_7.binary(), &start(plan(3).with_spread("auto")), V0_7);
+}
+
+#[test]
+#[ignore = "upgrade: make test-long"]
 fn the_tools_of_this_build_copy_every_type_from_a_mesh_of_0_6_0() {
     let mut source = Mesh::without_nodes(plan(1));
     source.binary = V0_6.binary();
     source.add(0);
     source.until_well(0, 1, PATIENCE);
     check_copies(current(), &source, V0_6);
+}
+
+#[test]
+#[ignore = "upgrade: make test-long"]
+fn the_tools_of_this_build_copy_every_type_from_a_mesh_of_0_7_0() {
+    let mut source = Mesh::without_nodes(plan(1));
+    source.binary = V0_7.binary();
+    source.add(0);
+    source.until_well(0, 1, PATIENCE);
+    check_copies(current(), &source, V0_7);
 }
