@@ -3,7 +3,6 @@
 //! Exiting would cause a restart loop, so the process idles while `node.drained_file` exists. It opens no data, and no port but
 //! the console's. There it accepts connections and closes them, which passes a TCP liveness probe and fails a health check.
 
-use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -38,7 +37,7 @@ pub fn mark(file: &Path) -> io::Result<()> {
 /// Blocks while `node.drained_file` exists. Returns `None` if it does not, after making sure that a later drain could create it.
 pub fn idle_while_marked(file: &Path, console: SocketAddr) -> io::Result<Option<Wakeup>> {
     if !check(file)? {
-        return fs::create_dir_all(directory_of(file)?).map(|()| None);
+        return files::create_directory(&directory_of(file)?, files::USUAL).map(|()| None);
     }
     System::new().block_on(idle(file, console)).map(Some)
 }

@@ -83,7 +83,7 @@ pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<NodePlan>, Strin
     if count > CLUSTER {
         return Err(format!("--nodes {count}: the port ranges would overlap"));
     }
-    fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    files::create_directory(dir, files::USUAL).map_err(|error| format!("{}: {error}", dir.display()))?;
     // An absolute path, so that it does not depend on a node's working directory.
     let dir = fs::canonicalize(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let name = |place: u16| format!("node-{}", place + 1);

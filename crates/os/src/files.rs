@@ -1,8 +1,8 @@
-//! Atomic file replacement: neither a reader nor a power failure sees a partly written file.
+//! Files and directories that survive a power failure. Neither that nor a reader sees a partly replaced file.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use rustix::fs::{Access, access};
@@ -22,8 +22,27 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
+    sync_name(path)
+}
+
+/// Makes a new or renamed entry durable, by syncing the directory that lists it.
+///
+/// # Errors
+/// When the directory cannot be opened or synced.
+pub fn sync_name(path: &Path) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Durably creates a directory and its missing parents. Of [`USUAL`] or [`PRIVATE`], whoever may read may also enter.
+///
+/// # Errors
+/// When a directory cannot be created or synced.
+pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing: Vec<&Path> = path.ancestors().take_while(|part| !part.exists()).collect();
+    DirBuilder::new().recursive(true).mode(mode | (mode & 0o444) >> 2).create(&path)?;
+    missing.into_iter().try_for_each(sync_name)
 }
 
 /// Checks that this process could create files in the directory at `path`, after creating it if necessary. Changes nothing.

@@ -108,10 +108,7 @@ type Outcome<T> = Result<T, JournalError>;
 /// When the file cannot be deleted, or the directory cannot be synced.
 pub fn remove(directory: &Path) -> Result<(), JournalError> {
     let path = directory.join(FILE);
-    fs::remove_file(&path)
-        .and_then(|()| File::open(directory))
-        .and_then(|directory| directory.sync_all())
-        .map_err(|error| io_error(&path, &error))
+    fs::remove_file(&path).and_then(|()| files::sync_name(&path)).map_err(|error| io_error(&path, &error))
 }
 
 /// The contents of a stopped node's journal.
@@ -188,7 +185,7 @@ impl Journal {
     /// When the directory cannot be used, or the journal is corrupt or has another format.
     pub fn open(directory: &Path) -> Outcome<Self> {
         let path = directory.join(FILE);
-        fs::create_dir_all(directory).map_err(|error| directory_error(directory, &error))?;
+        files::create_directory(directory, files::USUAL).map_err(|error| directory_error(directory, &error))?;
         let exists = path.metadata().is_ok_and(|file| file.len() > 0);
         let store = match doubting(&path, || open_store(&path, exists)) {
             // A node that crashed while creating its journal has not announced its id yet, so it can safely start over.
@@ -200,9 +197,7 @@ impl Journal {
         };
         if !exists {
             // Sync the directory, so that the new file's name is as durable as its content.
-            File::open(directory)
-                .and_then(|directory| directory.sync_all())
-                .map_err(|error| io_error(&path, &error))?;
+            files::sync_name(&path).map_err(|error| io_error(&path, &error))?;
         }
         Self::begin(path, store, new_node_id(), clock::wall_ms())
     }

@@ -106,7 +106,7 @@ fn open_backend(
             if exists { Embedded::reopen_within(directory, memory) } else { Embedded::open_within(directory, memory) };
         return Ok(Arc::new(opened.map_err(|error| error.to_string())?));
     };
-    fs::create_dir_all(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    files::create_directory(directory, files::USUAL).map_err(|error| format!("{}: {error}", directory.display()))?;
     if !exists {
         reader::with_retries(|| database.disown()).map_err(|error| error.to_string())?;
     }

@@ -4,6 +4,7 @@ mod host;
 mod model;
 mod recency;
 mod restore_points;
+mod syncs;
 
 use std::process::Command;
 use std::sync::Arc;

@@ -6,5 +6,6 @@ pub mod client;
 pub mod lossy_network;
 pub mod machine_stalls;
 pub mod mesh;
+pub mod syncs;
 pub mod values;
 pub mod webhook;

@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_messages::changes;
+use keyval_os::files;
 use keyval_types::{Epoch, FeatureLevel, RangeId};
 use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, StorageBackend};
@@ -339,7 +340,7 @@ impl Embedded {
 
 /// Creates the missing files, and makes their names durable.
 fn create_files(directory: &Path) -> io::Result<()> {
-    fs::create_dir_all(directory)?;
+    files::create_directory(directory, files::USUAL)?;
     for file in [Embedded::FILE, Embedded::WAL, Embedded::ANNEX] {
         SideFile::open(&directory.join(file))?;
     }

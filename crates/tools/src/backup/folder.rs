@@ -297,7 +297,7 @@ impl Data {
         if folder.join(MANIFEST).exists() {
             return Err(FolderError::Exists(folder.to_owned()));
         }
-        fs::create_dir_all(folder).map_err(failed)?;
+        files::create_directory(folder, files::USUAL).map_err(failed)?;
         let file = private().truncate(false).open(&path).map_err(failed)?;
         file.try_lock().map_err(|_| FolderError::InUse(path.clone()))?;
         let origin = Origin { form: FORMAT, mesh, ranges: ranges as u32 };

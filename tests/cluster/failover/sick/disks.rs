@@ -1,47 +1,33 @@
 //! Disks whose syncs are slow. A preloaded library delays them.
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::time::{Duration, Instant};
-
-use tempfile::TempDir;
 
 use super::{TIMEOUT, Writer, entry, has_problem, is_replaced, view};
 use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, until};
+use crate::support::syncs::Syncs;
 
 const KEY: &str = "key:0";
 
 /// Three nodes with archives, and the delays of their disks.
 struct SlowDisks {
     mesh: Mesh,
-    delays: TempDir,
+    syncs: Syncs,
 }
 
 impl SlowDisks {
     fn start(spread: &str, archive_mode: &str) -> Self {
-        // A memory file system may forbid executable mappings.
-        let delays = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let library = delays.path().join("slow_sync.so");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/failover/sick/slow_sync.c");
-        let compiler =
-            Command::new("cc").args(["-Wall", "-Werror", "-shared", "-fPIC", source, "-o"]).arg(&library).status();
-        assert!(compiler.expect("a C compiler").success());
-        // The loader splits LD_PRELOAD at spaces, so the library is found by its search path.
-        let plan = Plan::of(3, 2)
-            .with("LD_PRELOAD", "slow_sync.so")
-            .with("LD_LIBRARY_PATH", delays.path().to_str().unwrap())
-            .with("SLOW_SYNC_DIR", delays.path().to_str().unwrap())
-            .with("KEYVAL__ARCHIVE__MODE", archive_mode);
+        let syncs = Syncs::build();
+        let plan = syncs.preload(Plan::of(3, 2)).with("KEYVAL__ARCHIVE__MODE", archive_mode);
         let mesh = Mesh::of(plan.with_spread(spread).with_fixed_heads().with_faults(1));
         mesh.until_settled(0, TIMEOUT);
-        Self { mesh, delays }
+        Self { mesh, syncs }
     }
 
     fn delay(&self, node: usize, milliseconds: u32) {
-        fs::write(self.delays.path().join(&self.mesh.nodes[node].name), milliseconds.to_string()).unwrap();
+        self.syncs.delay(&self.mesh.nodes[node].name, milliseconds);
     }
 
     fn passes_health_check(&self, node: usize) -> bool {

@@ -6,9 +6,9 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -17,6 +17,7 @@ use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 use keyval_os::clock::wall_ms;
+use keyval_os::files;
 use keyval_types::MeshId;
 
 use super::segment::{End, Fault, Header, MAX_HEADER_BYTES, Name, Reader};
@@ -237,7 +238,9 @@ impl Store {
         match &self.backend {
             Backend::Folder(folder) => {
                 // Its writer may have died before it synced.
-                let _ = File::open(folder.join(name.to_string())).and_then(|file| file.sync_data());
+                let path = folder.join(name.to_string());
+                let synced = File::open(&path).and_then(|file| file.sync_data()).and_then(|()| files::sync_name(&path));
+                synced.map_err(|error| FolderError::Io { path, error })?;
             }
             Backend::Objects(objects) => {
                 if let Some((_, bytes)) = self.unfinished().filter(|(unfinished, _)| *unfinished == name)
@@ -329,13 +332,13 @@ fn append_to_file(path: &std::path::Path, chunk: &Chunk, is_first: bool) -> io::
     let parent = path.parent().expect("a segment is in a folder");
     let is_new = chunk.offset == 0;
     if is_first {
-        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+        files::create_directory(parent, files::PRIVATE)?;
     }
     let file = folder::private().create(is_new).open(path)?;
     space::check(&file, chunk.bytes.len() as u64)?;
     file.write_all_at(&chunk.bytes, chunk.offset)?;
     file.sync_data()?;
-    if is_new { File::open(parent)?.sync_all() } else { Ok(()) }
+    if is_new { files::sync_name(path) } else { Ok(()) }
 }
 
 /// The follower's end of the writing thread. Dropping it waits until the chunks are stored.

@@ -7,6 +7,7 @@ use std::path::Path;
 use clap::ValueEnum;
 use keyval_engine::keyspace::Keyspace;
 use keyval_os::clock::wall_ms;
+use keyval_os::files;
 use keyval_os::output::complain;
 use keyval_rdb_file::{Format, Key, WriteError, Writer};
 use keyval_types::RangeId;
@@ -79,6 +80,7 @@ fn replace_file(
     let sum = write(temporary.as_file_mut())?;
     temporary.as_file().sync_all()?;
     temporary.persist(&path).map_err(io::Error::from)?;
+    files::sync_name(&path)?;
     Ok(sum)
 }
 

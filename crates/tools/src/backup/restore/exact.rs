@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use keyval_client::{ClientError, command};
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::values::Kind;
 use keyval_os::clock::wall_ms;
+use keyval_os::files;
 use keyval_types::{Database, RangeId, Slot};
 
 use super::comparison::{Comparison, Difference, Side};
@@ -172,7 +172,8 @@ pub fn save_mesh(parent: Option<&Path>, connection: &mut Connection) -> Result<P
     let parent = parent.map_or_else(temporary_folder, Path::to_owned);
     let mut save = || {
         let create = || tempfile::Builder::new().prefix("keyval-before-restore-").tempdir_in(&parent);
-        let folder = fs::create_dir_all(&parent).and_then(|()| create());
+        let folder = files::create_directory(&parent, files::USUAL).and_then(|()| create());
+        let folder = folder.and_then(|folder| files::sync_name(folder.path()).map(|()| folder));
         let folder = folder.map_err(|error| FolderError::Io { path: parent.clone(), error })?;
         let mesh = describe_mesh(connection)?;
         copy(connection, mesh, folder.path())?;

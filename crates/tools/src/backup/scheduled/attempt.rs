@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use keyval_os::files;
 use keyval_types::MeshId;
 
 use super::name;
@@ -25,7 +26,8 @@ impl Attempt {
     /// Removes the remains of this mesh's earlier attempts under `parent`, and creates the directory.
     pub fn begin(parent: &Path, name: &str, mesh: MeshId) -> Result<Self, FolderError> {
         let folder = parent.join(format!(".{name}.{:016x}.{RUNNING}", rand::random::<u64>()));
-        fs::create_dir_all(parent).map_err(|error| FolderError::Io { path: parent.to_owned(), error })?;
+        files::create_directory(parent, files::USUAL)
+            .map_err(|error| FolderError::Io { path: parent.to_owned(), error })?;
         // Remains that cannot be removed are no reason to go without a backup. Retention reports them.
         let _ = sweep(parent, mesh);
         match DirBuilder::new().mode(0o700).create(&folder) {
@@ -40,8 +42,7 @@ impl Attempt {
 
     /// Gives the directory its final name, in the same parent. This fails if a backup has that name already.
     pub fn publish(&self, destination: &Path) -> Result<(), FolderError> {
-        let synced =
-            fs::rename(&self.folder, destination).and_then(|()| File::open(destination.join(".."))?.sync_all());
+        let synced = fs::rename(&self.folder, destination).and_then(|()| files::sync_name(destination));
         synced.map_err(|error| FolderError::Io { path: destination.to_owned(), error })
     }
 }
