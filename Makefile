@@ -7,7 +7,6 @@ DIST := $(CURDIR)/target/dist
 DENY_VERSION := 0.20.2
 FUZZ_SECONDS ?= 60
 COMPOSE ?= $(shell if docker compose version >/dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)
-COMPOSE_FILE := docker/docker-compose.yml
 SEEDS ?= 1..101
 NIGHT ?= 10000..40000
 MINUTES ?= 10
@@ -124,14 +123,14 @@ teeth: simulator ## Check that the simulator finds each planted bug: make teeth 
 simulator:
 	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-routing --package keyval-store --bin keyval --test offline
 
-up: ## Start a founder and two drones in containers
-	$(COMPOSE) -f $(COMPOSE_FILE) up -d --build
+up: ## Start a founder and its drones, at first two, in containers
+	COMPOSE="$(COMPOSE)" docker/compose.sh up
 
 scale: ## Run N drones beside the founder: make scale N=5
-	$(COMPOSE) -f $(COMPOSE_FILE) up -d --no-recreate --scale drone=$(N)
+	COMPOSE="$(COMPOSE)" docker/compose.sh scale $(N)
 
-down: ## Stop the containers, keeping the founder's volume
-	$(COMPOSE) -f $(COMPOSE_FILE) down
+down: ## Remove the containers, and keep the data in its volumes
+	COMPOSE="$(COMPOSE)" docker/compose.sh down
 
 test-docker: ## Test the compose file: up, HELLO, scale, kill (skipped without a Docker engine)
 	docker/test.sh

@@ -5,6 +5,8 @@ RUN groupadd --system --gid 6234 keyval \
  && useradd --system --uid 6234 --gid 6234 --home-dir /var/lib/keyval --create-home keyval
 USER 6234:6234
 WORKDIR /var/lib/keyval
+# A new volume gets the owner of the folder that it covers. This one is for the drones of docker-compose.yml.
+RUN mkdir -m 700 drones
 # A container's clients are other containers or come through a port that somebody published on purpose, so clients of other
 # hosts are served here without a password. Set KEYVAL__CLIENT__PASSWORD, or KEYVAL__CLIENT__PROTECTED=true, to change that.
 ENV KEYVAL__NODE__DATA_DIR=/var/lib/keyval/data \

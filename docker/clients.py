@@ -10,6 +10,7 @@ JSON; exit code 1 if anything was lost. With --again it writes nothing, and read
 what that one printed.
 """
 import json
+import os
 import signal
 import socket
 import sys
@@ -37,6 +38,8 @@ class Line:
         self.socket = socket.create_connection((host, int(port)), PATIENCE)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.file = self.socket.makefile("rb")
+        if password := os.environ.get("KEYVAL__CLIENT__PASSWORD"):
+            self.ask("AUTH", password)
 
     def ask(self, *words):
         parts = [f"*{len(words)}\r\n".encode()]

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Plays the compose file as a user runs it: up, HELLO from outside, clients, scale up, kill, pause and cut off one, scale down,
-# all started again with other addresses; and nodes with doors on the host. `make test-docker`.
+# all started again with other addresses; 600 MB through `make down`, a new image and a kill; an upgrade from 0.7.0; and nodes with
+# ports on the host. `make test-docker`.
 #
 # Installs and starts a docker engine where that is possible (root, Debian's packages), and makes the base images where
 # none can be pulled. Where there is no engine and none can be had, it says so and is skipped.
@@ -10,7 +11,10 @@ cd "$(dirname "$0")/.."
 project=keyval-test
 port=${KEYVAL_PORT:-6234}
 compose_file=docker/docker-compose.yml
+unset KEYVAL__CLIENT__PASSWORD KEYVAL_DRONES
 started_engine=
+scratch=$(mktemp -d)
+touch "$scratch/env"
 
 say() { printf '%6ds  %s\n' "$SECONDS" "$*"; }
 skip() { echo "test-docker: skipped: $*"; exit 0; }
@@ -39,6 +43,7 @@ finish() {
         compose logs --tail 15 2>&1 | tail -60 >&2 || true
     fi
     compose down -v --remove-orphans >/dev/null 2>&1 || true
+    rm -rf "$scratch"
     [ -z "$started_engine" ] || docker/engine.sh stop "$started_engine"
     exit $code
 }
@@ -105,6 +110,46 @@ keys_are_there() {
         said=$(ask GET "key:$key" | paste -sd" ")
         [[ "$said" == *" value-$key +OK" ]] || { echo "key:$key is answered by: $said" >&2; return 1; }
     done
+}
+
+# The Makefile's targets, on this test's project and with the image that is there.
+run_make() {
+    make -s "$@" COMPOSE_FLAGS="-p $project --env-file $scratch/env" ENV_FILE="$scratch/env" UP_FLAGS=--no-build
+}
+is_settled() { nodes_are "$1" && all_well && ctl rolling --check; }
+has_dataset() {
+    until_true 180 is_settled "$1"
+    tests/deployment/dataset.py check "127.0.0.1:$port"
+    [ "$(ask GET last | sed -n 2p)" = "$last" ] || { echo "FAILED: the last write is lost" >&2; exit 1; }
+}
+write_last() {
+    last=$RANDOM
+    ask SET last "$last" | sed -n 1p | grep -qx '+OK'
+}
+# survives_restarts NODES
+survives_restarts() {
+    write_last
+    run_make down
+    run_make up
+    has_dataset "$1"
+    say "$1 nodes: every key is there after make down and make up"
+
+    local before
+    before=$(compose ps -q)
+    printf 'FROM keyval\nLABEL nodes=%s\n' "$1" | docker build -q -t keyval - >/dev/null
+    write_last
+    run_make up
+    if compose ps -q | grep -qxF "$before"; then
+        echo "FAILED: a container has the old image" >&2
+        exit 1
+    fi
+    has_dataset "$1"
+    say "$1 nodes: every key is there with a new image"
+
+    docker kill $(compose ps -q) >/dev/null
+    run_make up
+    has_dataset "$1"
+    say "$1 nodes: every key is there after a kill of all containers"
 }
 
 command -v python3 >/dev/null || skip "python3 reads the replies, and is not here"
@@ -206,8 +251,55 @@ ask SET again yes | grep -q '+OK'
 docker kill $taken >/dev/null
 say "all killed, and started again with other addresses: the mesh is well, every key is still there, and it takes writes"
 
+[ $SECONDS -lt 600 ] || { echo "FAILED: it took longer than ten minutes" >&2; exit 1; }
+
+compose down -v --remove-orphans >/dev/null 2>&1
+run_make up
+until_true 60 is_settled 3
+tests/deployment/dataset.py write "127.0.0.1:$port"
+say "a new mesh of three has 600 MB"
+survives_restarts 3
+run_make scale N=5
+until_true 300 spread
+until_true 180 is_settled 6
+say "scaled to five drones: $(spread)"
+survives_restarts 6
+run_make scale N=2
+has_dataset 3
+run_make down
+run_make up
+has_dataset 3
+say "scaled down to two drones at once: every key is there, also after make down and make up"
+run_make scale N=3
+has_dataset 4
+say "a further drone takes the folder of one that has left, and joins as a new node"
+
+compose down -v --remove-orphans >/dev/null 2>&1
+: >"$scratch/env"
+new_image=$(docker image inspect -f '{{.Id}}' keyval)
+cp "$(tests/released-binary.sh 0.7.0)" "$scratch/keyval"
+printf 'FROM keyval\nENV KEYVAL__CLIENT__PROTECTED=false\nCOPY keyval /usr/local/bin/\n' >"$scratch/Dockerfile"
+docker build -q -t keyval "$scratch" >/dev/null
+compose_file=tests/fixtures/compose-0.7.0.yml compose up -d --no-build --scale drone=3
+docker tag "$new_image" keyval
+until_true 60 nodes_are 4
+until_true 120 spread
+until_true 60 all_well
+tests/deployment/dataset.py write "127.0.0.1:$port"
+write_last
+run_make up
+run_make down
+run_make up
+has_dataset 4
+say "four nodes of 0.7.0, whose drones had no volume: every key is there after make up, make down and make up"
+
 compose down -v --remove-orphans >/dev/null 2>&1
 compose_file=docker/outside.yml
+if compose up -d --no-build 2>/dev/null; then
+    echo "FAILED: outside.yml starts without a password" >&2
+    exit 1
+fi
+export KEYVAL__CLIENT__PASSWORD=test-$RANDOM$RANDOM
 compose up -d --no-build
 until_true 60 compose exec -T node-1 keyval ctl rolling --check
 until_true 60 outside_nodes 1
@@ -222,5 +314,4 @@ say "spread: it reaches all three"
 
 compose down -v --remove-orphans >/dev/null 2>&1
 say "down"
-[ $SECONDS -lt 600 ] || { echo "FAILED: it took longer than ten minutes" >&2; exit 1; }
 echo "test-docker: passed"

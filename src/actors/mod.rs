@@ -46,6 +46,7 @@ mod preflight;
 mod process;
 mod rejoin;
 pub(crate) mod runtime;
+mod shared_data_dir;
 pub(crate) mod state;
 mod store;
 pub(crate) mod supervisor;

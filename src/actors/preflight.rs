@@ -18,6 +18,7 @@ use crate::actors::control::recovery;
 use crate::actors::drained;
 use crate::actors::plain_size;
 use crate::actors::rejoin;
+use crate::actors::shared_data_dir;
 use crate::actors::supervisor::WITNESS_CANNOT_FOUND;
 use crate::io::sockets;
 use crate::io::unix_socket::UnixSocket;
@@ -33,6 +34,9 @@ pub fn check(mut settings: AllSettings) -> Result<(), String> {
     {
         tracing::warn!("this node was drained, and idles while {} exists; nothing more is checked", file.display());
         return Ok(());
+    }
+    if settings.node.share_data_dir {
+        shared_data_dir::find_own(&mut settings)?;
     }
     let is_running = journal::may_be_in_use(&settings.node.data_dir);
     if !settings.is_client_port_off {

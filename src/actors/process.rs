@@ -17,6 +17,7 @@ use crate::actors::preflight;
 use crate::actors::rejoin;
 use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
+use crate::actors::shared_data_dir;
 use crate::actors::state::node::Node;
 use crate::actors::state::server::client_capacity;
 use crate::actors::state::tls::Tls;
@@ -37,8 +38,9 @@ pub(crate) fn run_with_all(mut settings: AllSettings, cgroup: Option<cgroup::Wat
         return exit_code;
     }
     fit_clients_to_file_limit(&mut settings);
-    let resources = match open(settings) {
-        Ok(resources) => resources,
+    let claim = settings.node.share_data_dir.then(|| shared_data_dir::claim(&mut settings)).transpose();
+    let (_claim, resources) = match claim.and_then(|claim| Ok((claim, open(settings)?))) {
+        Ok(opened) => opened,
         Err(reason) => {
             tracing::error!("cannot start: {reason}");
             return ExitCode::FAILURE;

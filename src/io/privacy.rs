@@ -18,6 +18,7 @@ const OWN_NAMES: &[&str] = &[
     "abandoned-mesh",
     "archive",
     "backup-staging",
+    "claimed-by",
     "console-history",
     "drained",
     "leaving",

@@ -16,6 +16,7 @@ const LAYERS: &[&str] = &[
     "supervisor",
     "drained",
     "rejoin",
+    "shared_data_dir",
     "plain_size",
     "preflight",
     "memory_guard",
