@@ -38,6 +38,7 @@ fn head(now: Now) -> Store {
         name: "n1".into(),
         addresses: Addresses::default(),
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

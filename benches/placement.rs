@@ -12,7 +12,7 @@ const FACTOR: usize = 2;
 
 /// A fully balanced placement from which one drone was removed.
 fn after_a_loss(drones: u64, ranges: usize) -> PlacementInput {
-    let drone = |id| Drone { node: NodeId(id), weight: 100, zone: String::new() };
+    let drone = |id| Drone { node: NodeId(id), weight: 100, zone: String::new(), host: String::new() };
     let present = vec![CurrentReplicas::default(); ranges];
     let mut input = PlacementInput { drones: (1..=drones).map(drone).collect(), factor: FACTOR, present };
     input.present = plan(&input).into_iter().map(|holders| CurrentReplicas { holders, traces: Vec::new() }).collect();

@@ -197,6 +197,8 @@ spec:
                   name: "keyval"
                   key: "mesh-secret-previous"
                   optional: true
+            - name: KEYVAL__NODE__HOST
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: KEYVAL__NODE__ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - {name: "KEYVAL__CLIENT__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:6234"}

@@ -224,6 +224,7 @@ mod tests {
             name: "node-1".into(),
             addresses: Addresses::default(),
             zone: String::new(),
+            host: String::new(),
             weight: 100,
             role: Role::Drone,
             archives: false,

@@ -166,6 +166,9 @@ pub struct NodeDescriptor {
     /// Whether the node's archive is shared by all drones, so that any of them can load what this node stored.
     #[serde(default)]
     pub shares: bool,
+    /// The machine that the node runs on, or empty if it is unknown. It is the failure domain below the zone.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub host: String,
 }
 
 /// A node on the roster.

@@ -165,6 +165,9 @@ pub struct NodeStatus {
     pub weight: u32,
     /// The node's zone, or empty for none.
     pub zone: String,
+    /// The machine that the node runs on, or empty if it is unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub host: String,
     /// The address of the client port, as `host:port`.
     pub client: String,
     /// The address of the cluster port.

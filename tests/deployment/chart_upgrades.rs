@@ -15,10 +15,11 @@ use crate::helm::{Helm, Manifest, NAMESPACE};
 use crate::support::{in_checkout, items, parse_yaml, run, text};
 
 const CHART: &str = "docker/kubernetes/chart";
-const RELEASES: [&str; 5] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+const RELEASES: [&str; 6] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 /// The variables that an upgrade may add. Their settings are as new as they are, so no `extraEnv` has them already.
-const NEW_VARIABLES: [&str; 5] = [
+const NEW_VARIABLES: [&str; 6] = [
+    "KEYVAL__NODE__HOST",
     "KEYVAL__NODE__LINGER",
     "KEYVAL__NODE__RETURN_WITHIN",
     "KEYVAL__MESH__FOUND_NEEDS_ALL",

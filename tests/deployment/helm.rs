@@ -73,6 +73,7 @@ impl Manifest {
             let source = &variable["valueFrom"];
             let value = match source["fieldRef"]["fieldPath"].as_str() {
                 Some("metadata.name") => format!("keyval-{ordinal}"),
+                Some("spec.nodeName") => format!("host-{}", ordinal % 2),
                 Some("metadata.namespace") => NAMESPACE.into(),
                 Some("metadata.labels['topology.kubernetes.io/zone']") => format!("zone-{}", ordinal % 2),
                 _ if source.is_object() => match self.secret(&source["secretKeyRef"]) {

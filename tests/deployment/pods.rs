@@ -62,19 +62,30 @@ fn the_probes_keep_a_rolling_update_safe() {
     pods[1].assert_has_keys();
 }
 
-/// Pods 0 and 2 share a zone, so pod 1 must have a replica of every range.
 #[test]
 fn the_replicas_of_each_range_are_in_different_zones() {
+    assert_pod_1_holds_every_range(&json!({"settings": {"node.host": "one"}}));
+}
+
+#[test]
+fn the_replicas_of_each_range_are_on_different_hosts() {
+    for spread in ["auto", "always"] {
+        assert_pod_1_holds_every_range(&json!({"zone": {"from": "none"}, "settings": {"placement.spread": spread}}));
+    }
+}
+
+/// Pods 0 and 2 share a zone and a host.
+fn assert_pod_1_holds_every_range(values: &Value) {
     let Some(helm) = Helm::find() else { return };
-    let (manifest, _turn) = (helm.render(&json!({})), take_turn());
+    let (manifest, _turn) = (helm.render(values), take_turn());
     let pods = start_mesh(&manifest);
-    until("every range spans both zones", || {
+    until("every range spans both domains", || {
         let map = pods[0].exec(&["keyval", "ctl", "--json", "map"]).unwrap_or_default();
         let map: Value = serde_json::from_str(&map).unwrap_or_default();
-        let spans_zones = |run: &Value| {
+        let spans_domains = |run: &Value| {
             items(&run["holders"]).len() == 2 && items(&run["holders"]).iter().any(|holder| holder["name"] == NAMES[1])
         };
-        !items(&map["runs"]).is_empty() && items(&map["runs"]).iter().all(spans_zones)
+        !items(&map["runs"]).is_empty() && items(&map["runs"]).iter().all(spans_domains)
     });
 }
 

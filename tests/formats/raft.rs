@@ -10,8 +10,8 @@ use keyval_messages::config::ConfigChange;
 use keyval_messages::election::{Entry, HardState, MembershipChange, Payload};
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::{
-    Applied, Cause, Command, GiveUp, MemberState, OnTotalLoss, Pause, PlacementOverrides, Replica, ReplicaState,
-    ReplicationMode, Role, SetChain, VoterPreference,
+    Applied, Cause, Command, GiveUp, MemberState, NodeDescriptor, OnTotalLoss, Pause, PlacementOverrides, Replica,
+    ReplicaState, ReplicationMode, Role, SetChain, VoterPreference,
 };
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::{Function, Library, RestorePolicy, ScriptChange, ScriptFlags};
@@ -200,6 +200,22 @@ fn the_stored_peer_key_keeps_its_bytes_and_never_changes() {
     apply(&mut dictionary, &Command::SetPeerKey(PeerKey([7; 32])));
     assert!(matches!(dictionary.apply(&Command::SetPeerKey(PeerKey([8; 32]))).0, Applied::Nothing(_)));
     Golden::open("stored-peer-key.txt").cbor(case("Dictionary/peer_key", dictionary)).finish();
+}
+
+/// A build of an earlier level ignores the host, and all nodes must have the same roster.
+#[test]
+fn a_host_keeps_its_bytes_and_is_on_the_roster_only_from_its_level_on() {
+    let node = NodeDescriptor { host: "rack-7.example".into(), ..candidate(B) };
+    let admit = Command::Admit(node.clone());
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::SLOW_DISKS, MESH, settings(), candidate(A));
+    apply(&mut dictionary, &admit);
+    assert_eq!(dictionary.roster[&B].node, candidate(B));
+    assert!(dictionary.matches_roster(&node));
+    apply(&mut dictionary, &Command::RaiseFeatureLevel(FeatureLevel::HOSTS));
+    assert!(!dictionary.matches_roster(&node));
+    apply(&mut dictionary, &admit);
+    assert_eq!(dictionary.roster[&B].node, node);
+    Golden::open("hosts.txt").cbor(case("Command::Admit", admit)).cbor(case("Dictionary/host", dictionary)).finish();
 }
 
 #[test]

@@ -32,6 +32,7 @@ pub fn candidate(id: NodeId) -> NodeDescriptor {
         name: format!("n{:x}", id.0),
         addresses: Addresses { peer: "h:1".into(), client: "h:2".into(), cluster: "h:3".into(), console: "h:4".into() },
         zone: "east".into(),
+        host: String::new(),
         weight: 150,
         role: Role::Drone,
         archives: true,

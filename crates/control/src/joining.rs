@@ -387,6 +387,7 @@ mod tests {
             name: format!("n{id}"),
             addresses: Addresses::default(),
             zone: String::new(),
+            host: String::new(),
             weight: 100,
             role: Role::Drone,
             archives: false,

@@ -56,7 +56,7 @@ fn moves_with(dictionary: &Dictionary, changed: &Member) -> Vec<String> {
         .drones()
         .map(|member| if member.node.id == changed.node.id { changed } else { member })
         .filter(|member| member.serves() && !member.drains)
-        .map(|member| Drone { node: member.node.id, weight: member.weight(), zone: member.zone().to_owned() })
+        .map(Drone::from)
         .collect();
     let ranges = dictionary.ranges().map(|(_, chain)| current_replicas(dictionary, chain)).collect();
     describe_moves(dictionary, &place(dictionary, &drones, ranges, false))

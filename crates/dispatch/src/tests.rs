@@ -243,6 +243,7 @@ pub(crate) fn candidate(number: u64, host: &str) -> NodeDescriptor {
             console: String::new(),
         },
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

@@ -210,6 +210,7 @@ mod tests {
             name: format!("n{id}"),
             addresses: Addresses { cluster: format!("h:{id}"), ..Addresses::default() },
             zone: String::new(),
+            host: String::new(),
             weight: 100,
             role: Role::Drone,
             archives: false,

@@ -24,6 +24,9 @@ const MIN_DRIFT_PPM: u32 = 1_000;
 
 const MAX_NAME_LENGTH: usize = 64;
 
+/// The longest name in DNS, and so of a Kubernetes node.
+const MAX_HOST_BYTES: usize = 253;
+
 /// The smallest memory limit in bytes. A smaller one would be used up by the pages of nearly empty ranges.
 pub const MIN_MEMORY: usize = 4 << 20;
 
@@ -116,6 +119,10 @@ fn check_node(settings: &AllSettings, explicit: &[&str]) -> Verdict {
             format!("must be at most {MAX_NAME_LENGTH} letters and digits, with any of . _ - between them")
         })?;
     }
+    let is_host = node.host.len() <= MAX_HOST_BYTES && node.host.chars().all(is_name_letter);
+    require(settings, is_host, &["node.host"], || {
+        format!("must be at most {MAX_HOST_BYTES} letters and digits, with any of . _ - between them")
+    })?;
     let spans = [
         ("node.grace", node.grace),
         ("node.linger", settings.node_linger),
@@ -242,8 +249,11 @@ fn check_ports(settings: &AllSettings) -> Verdict {
 
 /// Whether the text is a valid node name. Names are printed in tables, events and `CLIENT` lists.
 pub(super) fn is_name(name: &str) -> bool {
-    let fits = |letter: char| letter.is_alphanumeric() || matches!(letter, '.' | '_' | '-');
-    !name.is_empty() && name.chars().count() <= MAX_NAME_LENGTH && name.chars().all(fits)
+    !name.is_empty() && name.chars().count() <= MAX_NAME_LENGTH && name.chars().all(is_name_letter)
+}
+
+fn is_name_letter(letter: char) -> bool {
+    letter.is_alphanumeric() || matches!(letter, '.' | '_' | '-')
 }
 
 fn require(settings: &AllSettings, holds: bool, names: &[&str], why: impl FnOnce() -> String) -> Verdict {

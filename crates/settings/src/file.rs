@@ -88,7 +88,7 @@ impl Document<'_> {
     fn scalar(&self, name: &str, value: &Spanned<DeValue<'_>>) -> Result<String, SettingsError> {
         let written = &self.text[value.span()];
         let is_secret = keys().iter().any(|key| key.name == name && key.secret);
-        let is_label = matches!(name, "node.name" | "node.zone");
+        let is_label = matches!(name, "node.name" | "node.zone" | "node.host");
         let refuse = |why: &str| {
             let value = if is_secret { "(hidden)" } else { written }.to_owned();
             Err(SettingsError::BadValue { key: name.into(), value, origin: self.origin.clone(), why: why.into() })

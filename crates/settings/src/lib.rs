@@ -159,6 +159,7 @@ impl Settings {
             name: self.name(id),
             addresses: self.addresses(),
             zone: self.node.zone.clone(),
+            host: if self.node.host.is_empty() { host_name().unwrap_or_default() } else { self.node.host.clone() },
             // A witness stores no data.
             weight: if self.node.role == Role::Witness { 0 } else { self.node.weight },
             role: self.node.role,
@@ -169,9 +170,8 @@ impl Settings {
 
     /// The node's display name: `node.name`, else the host name, else one derived from the id.
     pub fn name(&self, id: NodeId) -> String {
-        let host = || address::host_name().filter(|name| check::is_name(name));
         let by_id = || format!("node-{:06x}", id.0 & 0xff_ffff);
-        if self.node.name.is_empty() { host().unwrap_or_else(by_id) } else { self.node.name.clone() }
+        if self.node.name.is_empty() { host_name().unwrap_or_else(by_id) } else { self.node.name.clone() }
     }
 
     /// The addresses at which others reach this node's ports: the `announce` setting, else the listening address. A wildcard is
@@ -198,6 +198,10 @@ impl Settings {
     pub fn entries(&self) -> Vec<(&'static str, String)> {
         AllSettings::from(self.clone()).entries()
     }
+}
+
+fn host_name() -> Option<String> {
+    address::host_name().filter(|name| check::is_name(name))
 }
 
 /// `peer.listen`, with `0.0.0.0` widened to `[::]` if peers can reach this node only over IPv6.

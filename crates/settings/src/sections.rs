@@ -48,7 +48,10 @@ pub struct NodeSettings {
     pub name: String,
     pub role: Role,
     pub data_dir: PathBuf,
+    pub share_data_dir: bool,
     pub zone: String,
+    /// Empty: the host's name.
+    pub host: String,
     pub weight: u32,
     /// None: one for each processor but one.
     pub workers: Option<usize>,
@@ -281,7 +284,9 @@ impl Default for NodeSettings {
             name: String::new(),
             role: Role::Drone,
             data_dir: "./keyval-data".into(),
+            share_data_dir: false,
             zone: String::new(),
+            host: String::new(),
             weight: 100,
             workers: None,
             on_term: OnTerm::Restart,

@@ -135,7 +135,8 @@ podDisruptionBudget:
   # Keep it below replication.factor.
   maxUnavailable: 1
 
-# Whether pods must run on different hosts and in different zones: "required", "preferred" or "none".
+# Whether pods must run on different hosts and in different zones: "required", "preferred" or "none". Where pods
+# share a host, the replicas of a range still go to different hosts.
 spread:
   hosts: preferred
   zones: preferred

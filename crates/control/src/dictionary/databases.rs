@@ -136,6 +136,7 @@ mod tests {
             name: "one".into(),
             addresses: Addresses::default(),
             zone: String::new(),
+            host: String::new(),
             weight: 100,
             role: Role::Drone,
             archives: false,

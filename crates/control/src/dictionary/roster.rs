@@ -11,7 +11,7 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{
     Cause, Member, MemberState, NodeDescriptor, PlacementOverrides, Role, VoterPreference,
 };
-use keyval_types::{Incarnation, NodeId};
+use keyval_types::{FeatureLevel, Incarnation, NodeId};
 
 /// The most nodes on a roster. This is far above any expected mesh, and keeps a flood of join requests from growing the log.
 pub const MAX_NODES: usize = 1_000;
@@ -19,7 +19,7 @@ pub const MAX_NODES: usize = 1_000;
 /// How many removed nodes the dictionary remembers, in order to refuse their ids if they try to rejoin.
 pub const MAX_GONE: usize = 1_000;
 
-/// The longest name, zone or address of a node, in bytes.
+/// The longest name, zone, host or address of a node, in bytes.
 const MAX_TEXT: usize = 255;
 
 /// The largest placement weight, which sets a node's share of the ranges.
@@ -70,12 +70,12 @@ impl Dictionary {
 
     /// Whether the node's roster entry matches the details that it announces.
     pub fn matches_roster(&self, candidate: &NodeDescriptor) -> bool {
-        self.roster.get(&candidate.id).is_some_and(|member| member.node == self.with_unique_name(candidate))
+        self.roster.get(&candidate.id).is_some_and(|member| member.node == self.as_listed(candidate))
     }
 
     pub(super) fn admit(&mut self, candidate: &NodeDescriptor) -> Outcome {
         self.check_admission(candidate)?;
-        let node = self.with_unique_name(candidate);
+        let node = self.as_listed(candidate);
         let known = self.roster.get(&node.id);
         if known.is_some_and(|member| member.node == node) {
             return Err(format!("{} is already on the roster with these details", node.name));
@@ -247,8 +247,8 @@ impl Dictionary {
         Ok(vec![self.event(EventKind::SeatsChanged, Some(id), Vec::new(), text)])
     }
 
-    /// The candidate with a name that is unique on the roster, so that operators can tell nodes apart.
-    fn with_unique_name(&self, candidate: &NodeDescriptor) -> NodeDescriptor {
+    /// The candidate as the roster lists it. Its name is unique there, so that operators can tell nodes apart.
+    fn as_listed(&self, candidate: &NodeDescriptor) -> NodeDescriptor {
         let mut node = candidate.clone();
         let taken = |name: &str| self.roster.values().any(|m| m.node.id != candidate.id && m.node.name == name);
         let longer = name_suffixes(candidate.id).map(|suffix| format!("{}{suffix}", candidate.name));
@@ -263,6 +263,10 @@ impl Dictionary {
         // must agree on whether this command changed the roster entry.
         if let Some(known) = self.roster.get(&node.id).filter(|known| known.node.incarnation == node.incarnation) {
             node.shares = known.node.shares;
+        }
+        // Older builds ignore the host too. Once the level has risen, each node announces itself again.
+        if self.feature_level() < FeatureLevel::HOSTS {
+            node.host.clear();
         }
         node
     }
@@ -288,6 +292,7 @@ fn check_texts(candidate: &NodeDescriptor) -> Result<(), String> {
     let texts = [
         ("name", &candidate.name),
         ("zone", &candidate.zone),
+        ("host", &candidate.host),
         ("peer address", &addresses.peer),
         ("client address", &addresses.client),
         ("cluster address", &addresses.cluster),

@@ -18,6 +18,7 @@ pub(crate) fn candidate(id: u64, incarnation: u64) -> NodeDescriptor {
             console: format!("10.0.0.{id}:8234"),
         },
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

@@ -2,14 +2,14 @@
 //!
 //! The replicas of a range must reach each other. Every node forwards its clients' commands to the
 //! heads, so a head must be reachable from all nodes. What merely makes a range slow, or puts it at
-//! risk, is avoided only if that costs the range neither a copy nor a zone.
+//! risk, is avoided only if that costs the range no copy, zone or host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_types::NodeId;
 
 use crate::dictionary::Dictionary;
-use crate::placement::Drone;
+use crate::placement::{Drone, count_domains};
 use crate::poor_links::{Link, PoorLinks, is_usable, link};
 
 /// What a plan avoids, besides the drones that are not eligible.
@@ -92,7 +92,7 @@ impl Avoidance {
         // If every drone has a slow link, as in a mesh of two sites, no placement is faster.
         if self.poor != self.unusable && candidates.iter().any(|node| !self.has_poor_link(*node)) {
             let fast = connected_replicas(&self.poor, planned, candidates, dictionary);
-            if fast.len() == planned.len() && zones_of(&fast, dictionary) >= zones_of(planned, dictionary) {
+            if fast.len() == planned.len() && domains_of(&fast, dictionary) >= domains_of(planned, dictionary) {
                 return fast;
             }
         }
@@ -110,7 +110,7 @@ impl Avoidance {
     }
 }
 
-/// Removes the unwanted drones, as far as the present ones can hold as many copies in as many zones.
+/// Removes the unwanted drones, as far as the present ones can hold as many copies in as many zones and hosts.
 pub(super) fn remove_unwanted(
     drones: &mut Vec<Drone>,
     dictionary: &Dictionary,
@@ -125,7 +125,10 @@ pub(super) fn remove_unwanted(
     }
     kept.retain(|node| is_present(*node));
     let factor = usize::from(dictionary.settings.factor);
-    let capacity = |nodes: &[NodeId]| (nodes.len().min(factor), zones_of(nodes, dictionary).min(factor));
+    let capacity = |nodes: &[NodeId]| {
+        let (zones, hosts) = domains_of(nodes, dictionary);
+        [nodes.len(), zones, hosts].map(|count| count.min(factor))
+    };
     for node in unwanted {
         let with_node = [&kept[..], &[node]].concat();
         if capacity(&with_node) == capacity(&kept) {
@@ -151,14 +154,16 @@ fn connected_replicas(
         return planned.to_vec();
     }
     let mut chosen = vec![head];
-    for needs_new_zone in [true, false] {
+    // First those in a new zone, then those on a new host, then any.
+    for (new_zones, new_hosts) in [(1, 1), (0, 1), (0, 0)] {
         for node in candidates.iter().copied() {
             if chosen.len() == planned.len() || chosen.contains(&node) || !reaches(node, &chosen) {
                 continue;
             }
-            let zones = zones_of(&chosen, dictionary);
+            let before = domains_of(&chosen, dictionary);
             chosen.push(node);
-            if needs_new_zone && zones_of(&chosen, dictionary) == zones {
+            let (zones, hosts) = domains_of(&chosen, dictionary);
+            if zones < before.0 + new_zones || hosts < before.1 + new_hosts {
                 chosen.pop();
             }
         }
@@ -171,11 +176,8 @@ fn degree(links: &BTreeSet<Link>, node: NodeId) -> usize {
     links.iter().filter(|(one, other)| [*one, *other].contains(&node)).count()
 }
 
-/// The number of zones that these nodes are in. A node without a zone counts as one of its own.
-fn zones_of(nodes: &[NodeId], dictionary: &Dictionary) -> usize {
-    let zone = |node: &NodeId| match dictionary.member(*node).map(|member| member.zone()) {
-        Some(zone) if !zone.is_empty() => (zone, None),
-        _ => ("", Some(*node)),
-    };
-    nodes.iter().map(zone).collect::<BTreeSet<_>>().len()
+/// The number of zones and of hosts that these nodes are in.
+fn domains_of(nodes: &[NodeId], dictionary: &Dictionary) -> (usize, usize) {
+    let drones: Vec<Drone> = nodes.iter().filter_map(|node| dictionary.member(*node)).map(Drone::from).collect();
+    count_domains(&drones)
 }

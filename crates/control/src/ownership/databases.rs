@@ -86,7 +86,7 @@ mod tests {
     }
 
     fn drone(node: usize, weight: u32, zone: &str) -> Drone {
-        Drone { node: NodeId(node as u64 + 1), weight, zone: zone.into() }
+        Drone { node: NodeId(node as u64 + 1), weight, zone: zone.into(), host: String::new() }
     }
 
     #[test]

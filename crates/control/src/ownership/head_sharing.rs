@@ -120,8 +120,12 @@ impl HeadSharing {
         if !self.count_heads(unshared.iter().flatten()).into_iter().any(is_overloaded) {
             return Some(targets);
         }
-        let drone =
-            |(node, share): (&NodeId, &usize)| Drone { node: *node, weight: *share as u32, zone: String::new() };
+        let drone = |(node, share): (&NodeId, &usize)| Drone {
+            node: *node,
+            weight: *share as u32,
+            zone: String::new(),
+            host: String::new(),
+        };
         let hand_over = |spares_own_shards: bool| {
             let present = self.possible_heads(dictionary, plan, &targets, &shares, spares_own_shards);
             let drones = shares.iter().map(drone).collect();

@@ -445,6 +445,7 @@ mod tests {
             name: "n1".into(),
             addresses: Addresses::default(),
             zone: String::new(),
+            host: String::new(),
             weight: 100,
             role: Role::Drone,
             archives: false,

@@ -182,7 +182,7 @@ impl LeaderState {
 
     /// The drones eligible to hold ranges: the reachable ones, and absent ones that may return soon. Draining drones and `leaver` are
     /// excluded unless no other is left. A drone whose archive has failed keeps its share only if no healthy drone can take it.
-    /// One that is slow or keeps failing does so only if the ranges need it for their copies or zones.
+    /// One that is slow or keeps failing does so only if the ranges need it for their copies, zones or hosts.
     pub(super) fn eligible(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
         let has_healthy_drone = dictionary.drones().any(|member| {
             !member.drains
@@ -206,8 +206,7 @@ impl LeaderState {
         let (leaving, staying): (Vec<&Member>, Vec<&Member>) =
             dictionary.drones().filter(is_available).partition(leaves);
         let eligible = if staying.is_empty() { leaving } else { staying };
-        let drone = |it: &Member| Drone { node: it.node.id, weight: it.weight(), zone: it.zone().to_owned() };
-        let mut drones: Vec<Drone> = eligible.into_iter().map(drone).collect();
+        let mut drones: Vec<Drone> = eligible.into_iter().map(Drone::from).collect();
         let is_unwanted = |node: NodeId| self.liveness.is_slow(node) || self.probations.has_relapsed(node);
         let is_present = |node: NodeId| {
             self.liveness.can_take_ranges(dictionary, &dictionary.roster[&node]) && !self.restarting.contains(node)

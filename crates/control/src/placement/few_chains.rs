@@ -68,7 +68,7 @@ mod tests {
     use crate::placement::Drone;
 
     fn drone(node: u64, weight: u32, zone: &str) -> Drone {
-        Drone { node: NodeId(node), weight, zone: zone.into() }
+        Drone { node: NodeId(node), weight, zone: zone.into(), host: String::new() }
     }
 
     fn packed(drones: Vec<Drone>, holders: &[u64]) -> PlacementInput {

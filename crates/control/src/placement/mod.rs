@@ -1,7 +1,7 @@
 //! Computes which drones should replicate each range, with as few moves as possible.
 //!
 //! Each drone gets a quota of replicas and of heads in proportion to its weight, to within one range, unless spreading replicas
-//! over zones requires otherwise. Replicas stay where they are if they fit the quotas. A head that must move goes to the head of
+//! over zones and hosts (`domains`) requires otherwise. Replicas stay where they are if they fit the quotas. A head that must move goes to the head of
 //! an adjacent range if possible, because the slot maps sent to clients list runs of slots. Otherwise a consistent hash ring
 //! orders the candidates (Karger et al., STOC 1997; bounded loads after Mirrokni et al., 2016).
 //!
@@ -13,6 +13,7 @@
 
 mod by_load;
 mod copysets;
+mod domains;
 mod few_chains;
 mod heads;
 mod quotas;
@@ -22,12 +23,15 @@ mod shares;
 #[cfg(test)]
 mod tests;
 
+use keyval_messages::ownership::Member;
 use keyval_types::NodeId;
 
 pub(crate) use by_load::{plan_by_load, plan_small};
 pub(crate) use copysets::plan_copysets;
+use domains::Domains;
+pub(crate) use domains::count_domains;
 pub(crate) use few_chains::plan_with_few_chains;
-use quotas::{Quotas, Weights, Zones};
+use quotas::{Quotas, Weights};
 use ring::Ring;
 #[doc(hidden)]
 pub use shares::shares;
@@ -39,8 +43,17 @@ pub struct Drone {
     pub node: NodeId,
     /// The drone's share of the ranges, relative to the other weights.
     pub weight: u32,
-    /// The drone's zone. If empty, the drone counts as a zone of its own.
+    /// The drone's zone, or empty for none.
     pub zone: String,
+    /// The drone's host, or empty if it is unknown.
+    pub host: String,
+}
+
+impl From<&Member> for Drone {
+    fn from(member: &Member) -> Self {
+        let node = &member.node;
+        Self { node: node.id, weight: member.weight(), zone: member.zone().to_owned(), host: node.host.clone() }
+    }
 }
 
 /// The current replicas of one range.
@@ -94,8 +107,7 @@ fn sorted(drones: &[Drone]) -> Vec<Drone> {
 struct Draft {
     /// The eligible drones, sorted by id.
     drones: Vec<Drone>,
-    /// The drones grouped by zone.
-    zones: Zones,
+    domains: Domains,
     /// How many ranges each drone should hold and head.
     quotas: Quotas,
     /// The consistent hash ring, which orders the candidate drones for each range.
@@ -137,10 +149,10 @@ impl Draft {
         let headed = count(&|range| range.head.into_iter().collect());
         let held = count(&|range| range.holders.clone());
         let factor = input.factor.clamp(1, drones.len());
-        let zones = Zones::of(&drones, factor);
-        let quotas = Quotas::new(weights, &zones, factor, ranges.len(), &held, &headed);
+        let domains = Domains::of(&drones, factor);
+        let quotas = Quotas::new(weights, &domains, factor, ranges.len(), &held, &headed);
         let ring = Ring::new(&drones);
-        Self { drones, zones, quotas, ring, factor, ranges, headed, held }
+        Self { drones, domains, quotas, ring, factor, ranges, headed, held }
     }
 
     fn complete(mut self) -> Vec<Vec<NodeId>> {

@@ -1,20 +1,10 @@
 //! Quotas: how many ranges each drone should hold and head.
 //!
-//! Quotas follow the weights, but a range never has two replicas on one drone or, given enough zones, in one zone. What a full drone
-//! or zone cannot take is divided among the others.
-
-use std::collections::BTreeMap;
+//! Quotas follow the weights, but a range never has two replicas on one drone or, given enough of them, in one
+//! zone or on one host. What a full drone, host or zone cannot take is divided among the others.
 
 use super::Drone;
-
-/// The drones grouped by zone.
-pub(super) struct Zones {
-    /// The zone index of each drone.
-    pub of: Vec<usize>,
-    /// The most replicas of a range in one zone. It is 1 if there are enough zones.
-    pub copies: usize,
-    members: Vec<Vec<usize>>,
-}
+use super::domains::Domains;
 
 /// How many ranges each drone should hold and head.
 pub(super) struct Quotas {
@@ -36,56 +26,31 @@ impl Weights {
     }
 }
 
-impl Zones {
-    pub fn of(drones: &[Drone], factor: usize) -> Self {
-        let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut members: Vec<Vec<usize>> = Vec::new();
-        let mut of = Vec::new();
-        for (index, drone) in drones.iter().enumerate() {
-            let fresh = members.len();
-            let zone = match drone.zone.as_str() {
-                "" => fresh,
-                name => *numbers.entry(name).or_insert(fresh),
-            };
-            if zone == fresh {
-                members.push(Vec::new());
-            }
-            members[zone].push(index);
-            of.push(zone);
-        }
-        let room = |copies: usize| members.iter().map(|zone| zone.len().min(copies)).sum::<usize>() >= factor;
-        let copies = (1..=factor).find(|copies| room(*copies)).unwrap_or(factor);
-        Self { of, copies, members }
-    }
-}
-
 impl Quotas {
     /// Computes each drone's quotas from its weight. `held` and `headed` are the numbers of ranges that each drone holds and heads
     /// now. Fractional quotas are rounded towards them, to avoid moves.
     pub fn new(
         weights: &Weights,
-        zones: &Zones,
+        domains: &Domains,
         factor: usize,
         ranges: usize,
         held: &[usize],
         headed: &[usize],
     ) -> Self {
-        let weight = |drone: &usize| weights.held[*drone];
-        let zone_parts: Vec<Claim> = zones
-            .members
-            .iter()
-            .map(|zone| Claim {
-                weight: zone.iter().map(weight).sum(),
-                max: zone.len().min(zones.copies) * ranges,
-                present: zone.iter().map(|drone| held[*drone]).sum(),
-            })
-            .collect();
+        let claim = |drones: &[usize], copies: usize| Claim {
+            weight: drones.iter().map(|drone| weights.held[*drone]).sum(),
+            max: copies * ranges,
+            present: drones.iter().map(|drone| held[*drone]).sum(),
+        };
         let mut held_quotas = vec![0; held.len()];
-        for (zone, share) in zones.members.iter().zip(apportion(factor * ranges, &zone_parts)) {
-            let part = |drone: &usize| Claim { weight: weight(drone), max: ranges, present: held[*drone] };
-            let parts: Vec<Claim> = zone.iter().map(part).collect();
-            for (drone, share) in zone.iter().zip(apportion(share, &parts)) {
-                held_quotas[*drone] = share;
+        let zones: Vec<Claim> = domains.zones.iter().map(|hosts| claim(&hosts.concat(), domains.room(hosts))).collect();
+        for (zone, share) in domains.zones.iter().zip(apportion(factor * ranges, &zones)) {
+            let hosts: Vec<Claim> = zone.iter().map(|host| claim(host, host.len().min(domains.host_copies))).collect();
+            for (host, share) in zone.iter().zip(apportion(share, &hosts)) {
+                let drones: Vec<Claim> = host.iter().map(|drone| claim(&[*drone], 1)).collect();
+                for (drone, share) in host.iter().zip(apportion(share, &drones)) {
+                    held_quotas[*drone] = share;
+                }
             }
         }
         let part =
@@ -95,7 +60,7 @@ impl Quotas {
     }
 }
 
-/// A drone or zone among which ranges are divided.
+/// A drone, host or zone among which ranges are divided.
 struct Claim {
     weight: u64,
     max: usize,
@@ -157,14 +122,19 @@ mod tests {
 
     #[test]
     fn zones_are_kept_apart_where_there_are_enough() {
-        let drone = |node: u64, zone: &str| Drone { node: keyval_types::NodeId(node), weight: 1, zone: zone.into() };
+        let drone = |node: u64, zone: &str| Drone {
+            node: keyval_types::NodeId(node),
+            weight: 1,
+            zone: zone.into(),
+            host: String::new(),
+        };
         let two = [drone(1, "a"), drone(2, "b"), drone(3, "b"), drone(4, "b")];
-        let zones = Zones::of(&two, 2);
-        assert_eq!((zones.copies, &zones.of), (1, &vec![0, 1, 1, 1]));
-        let quotas = Quotas::new(&Weights::of(&two), &zones, 2, 300, &[0; 4], &[0; 4]);
+        let domains = Domains::of(&two, 2);
+        assert_eq!((domains.zone_copies, &domains.zones), (1, &vec![vec![vec![0]], vec![vec![1], vec![2], vec![3]]]));
+        let quotas = Quotas::new(&Weights::of(&two), &domains, 2, 300, &[0; 4], &[0; 4]);
         assert_eq!(quotas.held, [300, 100, 100, 100]);
         assert_eq!(quotas.headed, [75, 75, 75, 75]);
-        assert_eq!(Zones::of(&two, 3).copies, 2);
-        assert_eq!(Zones::of(&[drone(1, ""), drone(2, "")], 2).copies, 1);
+        assert_eq!(Domains::of(&two, 3).zone_copies, 2);
+        assert_eq!(Domains::of(&[drone(1, ""), drone(2, "")], 2).zone_copies, 1);
     }
 }

@@ -1,14 +1,14 @@
-//! Chooses each range's replicas besides the head. A current replica stays unless its drone is over quota or its zone has too many.
+//! Chooses each range's replicas besides the head. A current replica stays unless its drone is over quota or its zone or host has too many.
 
 use std::collections::VecDeque;
 
 use super::{Draft, Range};
 
 impl Draft {
-    /// Gives every range its full number of replicas, spread over zones, and brings every drone to its quota.
+    /// Gives every range its full number of replicas, spread over zones and hosts, and brings every drone to its quota.
     pub(super) fn assign_replicas(&mut self) {
         for range in 0..self.ranges.len() {
-            self.spread_over_zones(range);
+            self.spread_over_domains(range);
             self.drop_extra(range);
         }
         for drone in 0..self.drones.len() {
@@ -21,10 +21,10 @@ impl Draft {
         }
     }
 
-    /// Removes replicas from zones that have too many of this range, fullest drone first. Never removes the head.
-    fn spread_over_zones(&mut self, range: usize) {
+    /// Removes replicas from zones and hosts that have too many of this range, fullest drone first. Never removes the head.
+    fn spread_over_domains(&mut self, range: usize) {
         loop {
-            let crowded = |drone: &usize| self.in_zone_of(range, *drone) > self.zones.copies;
+            let crowded = |drone: &usize| !self.domains.may_replace(*drone, *drone, &self.ranges[range].holders);
             let Some(drone) = self.fullest(range, crowded) else { return };
             self.remove_replica(range, drone);
         }
@@ -84,15 +84,8 @@ impl Draft {
         self.add_replica(range, drone);
     }
 
-    /// Whether a drone can be added to a range without breaking the zone limit or appearing twice.
     fn may_hold(&self, range: usize, drone: usize) -> bool {
-        !self.ranges[range].holders.contains(&drone) && self.in_zone_of(range, drone) < self.zones.copies
-    }
-
-    /// The number of the range's replicas in the drone's zone.
-    fn in_zone_of(&self, range: usize, drone: usize) -> usize {
-        let zone = self.zones.of[drone];
-        self.ranges[range].holders.iter().filter(|replica| self.zones.of[**replica] == zone).count()
+        self.domains.may_join(drone, self.ranges[range].holders.iter().copied())
     }
 
     /// Makes room on a drone that could hold the range but is at its quota, by shifting replicas along a shortest path of drones to
@@ -120,8 +113,7 @@ impl Draft {
     }
 
     fn may_replace(&self, range: usize, from: usize, to: usize) -> bool {
-        let same_zone = usize::from(self.zones.of[from] == self.zones.of[to]);
-        !self.ranges[range].holders.contains(&to) && self.in_zone_of(range, to) - same_zone < self.zones.copies
+        to != from && self.domains.may_replace(to, from, &self.ranges[range].holders)
     }
 
     fn move_along(&mut self, reached_by: &[Option<(usize, usize)>], last: usize) -> usize {

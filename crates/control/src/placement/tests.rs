@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn drone(node: u64) -> Drone {
-    Drone { node: NodeId(node), weight: 100, zone: String::new() }
+    Drone { node: NodeId(node), weight: 100, zone: String::new(), host: String::new() }
 }
 
 fn drones(nodes: impl IntoIterator<Item = u64>) -> Vec<Drone> {
@@ -127,6 +127,7 @@ fn any_mesh() -> impl Strategy<Value = (Vec<Drone>, usize, Vec<bool>, Vec<bool>)
                     node: NodeId(u64::from(id) + 1),
                     weight,
                     zone: if zoned { format!("z{zone}") } else { String::new() },
+                    host: String::new(),
                 })
                 .collect();
             let there = || prop::collection::vec(prop::bool::weighted(0.8), drones.len());

@@ -203,6 +203,7 @@ fn node_status(view: &View<'_>, member: &Member, share: Share, membership: &Memb
         loading: share.loading,
         weight: member.weight(),
         zone: member.zone().to_owned(),
+        host: member.node.host.clone(),
         client: node.addresses.client.clone(),
         cluster: node.addresses.cluster.clone(),
         console: node.addresses.console.clone(),

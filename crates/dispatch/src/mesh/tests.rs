@@ -42,6 +42,7 @@ fn candidate(number: u64) -> NodeDescriptor {
             console: address(8_233),
         },
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

@@ -17,6 +17,7 @@ pub(crate) fn founded(spread: Spread) -> Dictionary {
         name: "drone".into(),
         addresses: Addresses::default(),
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

@@ -42,6 +42,7 @@ fn descriptor(id: NodeId) -> NodeDescriptor {
         name: format!("drone-{}", id.0),
         addresses,
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

@@ -51,6 +51,7 @@ pub(super) mod tests {
             name: format!("n{id}"),
             addresses: Addresses { peer: format!("n{id}:16234"), ..Addresses::default() },
             zone: String::new(),
+            host: String::new(),
             weight: 100,
             role: Role::Drone,
             archives: false,

@@ -274,6 +274,7 @@ impl World {
             name: name.clone(),
             addresses,
             zone: spec.zone.clone(),
+            host: String::new(),
             // A real witness also reports a weight of 0.
             weight: if spec.role == Role::Witness { 0 } else { spec.weight },
             role: spec.role,

@@ -114,6 +114,10 @@ spec:
                   optional: true
             {{- end }}
             {{- end }}
+            {{- if not (hasKey $settings "node.host") }}
+            - name: KEYVAL__NODE__HOST
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            {{- end }}
             {{- if eq $zoneSource "podLabel" }}
             - name: KEYVAL__NODE__ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}

@@ -116,6 +116,7 @@ pub fn candidate(node: u64, incarnation: u64, role: Role) -> NodeDescriptor {
         name: format!("n{node}"),
         addresses: Addresses { peer: format!("n{node}:16234"), ..Addresses::default() },
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role,
         archives: false,

@@ -50,6 +50,7 @@ fn member(id: NodeId) -> Member {
         name: format!("drone-{}", id.0),
         addresses: Addresses::default(),
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

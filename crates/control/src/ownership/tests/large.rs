@@ -33,7 +33,7 @@ fn spread(drones: u64, ranges: u16) -> Dictionary {
     let factor = usize::from(settings.factor);
     let mut dictionary = Dictionary::bootstrap(MeshId(u128::MAX), settings, drone(1));
     (2..=drones).for_each(|place| apply(&mut dictionary, &Command::Admit(drone(place))));
-    let offered = |place| Drone { node: NodeId(long(place)), weight: 100, zone: String::new() };
+    let offered = |place| Drone { node: NodeId(long(place)), weight: 100, zone: String::new(), host: String::new() };
     let present = vec![CurrentReplicas::default(); usize::from(ranges)];
     let plan = placement::plan(&PlacementInput { drones: (1..=drones).map(offered).collect(), factor, present });
     // A chain changes one step at a time: each planned replica joins and is promoted, then the founder leaves.

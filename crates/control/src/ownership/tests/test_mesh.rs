@@ -37,6 +37,7 @@ pub fn candidate(id: u64, incarnation: u64) -> NodeDescriptor {
         name: format!("n{id}"),
         addresses: Addresses { peer: format!("10.0.0.{id}:16234"), ..Addresses::default() },
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

@@ -23,7 +23,9 @@ struct Mesh {
 impl Mesh {
     /// A mesh of equal drones, whose sharded ranges are placed by count.
     fn new(drones: u64, factor: usize, bytes: u64, commands: u64) -> Self {
-        let drones = (1..=drones).map(|node| Drone { node: NodeId(node), weight: 100, zone: String::new() }).collect();
+        let drones = (1..=drones)
+            .map(|node| Drone { node: NodeId(node), weight: 100, zone: String::new(), host: String::new() })
+            .collect();
         let input = PlacementInput { drones, factor, present: vec![CurrentReplicas::default(); SHARDED] };
         let footprints = Footprints { sharded: Footprint { bytes, commands }, ..Footprints::default() };
         Self {

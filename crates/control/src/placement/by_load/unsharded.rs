@@ -5,7 +5,7 @@
 //! - A range leaves only a drone that has more than its share of the whole mesh, or than its memory. Below that, the sharded ranges
 //!   make room instead.
 //! - A head that follows its clients goes to their drone if the range fits there, and leaves it only for lack of memory.
-//! - Otherwise a range that weighs nothing moves only if its drone is not eligible or its zone is crowded.
+//! - Otherwise a range that weighs nothing moves only if its drone is not eligible or its zone or host is crowded.
 //! - Each move lessens the excess of memory, or else the distance of heads from their clients, or else the excess of bytes, or else of
 //!   traffic, and never adds to one named earlier. So the search ends, and planning its result again moves nothing.
 
@@ -16,7 +16,7 @@ use keyval_types::{NodeId, RangeId};
 use super::Capacity;
 use crate::groups::{Affinities, Footprint, Footprints};
 use crate::placement::CurrentReplicas;
-use crate::placement::quotas::Zones;
+use crate::placement::domains::Domains;
 
 /// A load divided by a weight, with 32 binary places.
 type Level = u128;
@@ -24,7 +24,7 @@ type Level = u128;
 /// The pinned and group ranges under construction. Drones are identified by their index in [`Capacity::drones`].
 pub(super) struct Unsharded<'a> {
     capacity: &'a Capacity<'a>,
-    zones: Zones,
+    domains: Domains,
     ranges: Vec<Range>,
     /// The bytes that each drone holds and the commands that it runs, for these ranges.
     loads: Vec<Footprint>,
@@ -65,7 +65,7 @@ impl<'a> Unsharded<'a> {
         let even = |total: u64, large: u64| level(total.max(large * drones.len() as u64), capacity.total_weight());
         let mut this = Self {
             capacity,
-            zones: Zones::of(drones, capacity.factor),
+            domains: Domains::of(drones, capacity.factor),
             ranges: Vec::new(),
             loads: vec![Footprint::default(); drones.len()],
             even_bytes: even(capacity.total.bytes, Footprint::LARGE.bytes),
@@ -119,7 +119,7 @@ impl<'a> Unsharded<'a> {
                 (self.overflow(*drone, after), !self.ranges[range].copies.contains(drone), fullness, by_count)
             };
             let candidates = (0..self.loads.len()).filter(|drone| self.may_hold(range, *drone, None));
-            let drone = candidates.min_by_key(cost).expect("the zones have room for all replicas");
+            let drone = candidates.min_by_key(cost).expect("the domains have room for all replicas");
             self.edit(range, |replicas| replicas.push(drone));
         }
     }
@@ -129,7 +129,7 @@ impl<'a> Unsharded<'a> {
         for_clients.or_else(|| self.move_for_bytes()).or_else(|| self.move_for_traffic())
     }
 
-    /// A hand-over to the clients' drone. If that has no replica, it first replaces the last one that the zones allow.
+    /// A hand-over to the clients' drone. If that has no replica, it first replaces the last one that the domains allow.
     fn move_for_clients(&self, range: usize) -> Option<Move> {
         let Range { footprint, replicas, clients, .. } = &self.ranges[range];
         let to = clients.filter(|drone| *drone != replicas[0])?;
@@ -216,11 +216,11 @@ impl<'a> Unsharded<'a> {
         self.ranges[range].replicas.len() < self.capacity.factor
     }
 
-    /// Whether a drone can join a range that `leaver` leaves, without breaking the zone limit or appearing twice.
+    /// Whether a drone can join a range that `leaver` leaves, without crowding a zone or host or appearing twice.
     fn may_hold(&self, range: usize, drone: usize, leaver: Option<usize>) -> bool {
         let replicas = &self.ranges[range].replicas;
-        let shares_zone = |other: &&usize| Some(**other) != leaver && self.zones.of[**other] == self.zones.of[drone];
-        !replicas.contains(&drone) && replicas.iter().filter(shares_zone).count() < self.zones.copies
+        let staying = replicas.iter().copied().filter(|replica| Some(*replica) != leaver);
+        leaver != Some(drone) && self.domains.may_join(drone, staying)
     }
 
     /// Changes a range's replicas, and the loads with them.

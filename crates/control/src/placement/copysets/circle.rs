@@ -7,7 +7,7 @@ use super::table::{Rules, Table};
 use crate::placement::Range;
 
 /// The circle that keeps the most of the present replicas. None if the drones are too many or
-/// unequal, or no circle keeps their zones apart.
+/// unequal, or no circle keeps their zones and hosts apart.
 pub(super) fn best<'a>(rules: &'a Rules, ranges: &[Range]) -> Option<Table<'a>> {
     let drones = rules.drones();
     if drones > SMALL_MESH || !rules.are_equal {
@@ -67,12 +67,12 @@ impl Search<'_> {
         }
     }
 
-    /// None if a chain has too many replicas in one zone.
+    /// None if a chain has too many replicas in one zone or on one host.
     fn merit(&self) -> Option<usize> {
         let mut merit = 0;
         for (place, head) in self.order.iter().copied().enumerate() {
             let followers = (1..self.rules.factor).map(|step| self.order[(place + step) % self.order.len()]);
-            if !self.rules.may_join(head, followers.clone()) {
+            if !self.rules.domains.may_join(head, followers.clone()) {
                 return None;
             }
             merit += followers.map(|follower| self.affinity[head][follower]).sum::<usize>();

@@ -31,7 +31,7 @@ use super::{Draft, PlacementInput, sorted};
 /// several share the load and the repair of one that fails.
 pub(super) const SMALL_MESH: usize = 8;
 
-/// The most chains that a drone heads if all are equal, and with zones or weights.
+/// The most chains that a drone heads if all are equal, and with zones, shared hosts or weights.
 const MAX_EQUAL_CHAINS: usize = 3;
 const MAX_UNEQUAL_CHAINS: usize = 4;
 
@@ -115,21 +115,20 @@ impl Draft {
     /// Each attempt begins at another point of the hash ring.
     fn rules(&self, weights: &Weights, attempt: usize) -> Rules {
         let count = self.drones.len();
-        let (held, headed) = Bounds::of_drones(weights, &self.zones, self.factor, self.ranges.len());
+        let (held, headed) = Bounds::of_drones(weights, &self.domains, self.factor, self.ranges.len());
         let are_equal = [&held, &headed].iter().all(|all| all.iter().all(|bounds| bounds.is_like(all[0])));
-        let has_zones = self.drones.iter().any(|drone| !drone.zone.is_empty());
+        let has_domains = self.domains.has_shared_host() || self.drones.iter().any(|drone| !drone.zone.is_empty());
         let mut is_listed = vec![false; count];
         let order = self.ring.walk(attempt).filter(|drone| !std::mem::replace(&mut is_listed[*drone], true)).collect();
         Rules {
             factor: self.factor,
             ranges: self.ranges.len(),
-            zone_of: self.zones.of.clone(),
-            zone_copies: self.zones.copies,
+            domains: self.domains.clone(),
             held,
             headed,
             are_equal,
             wanted_chains: if count > SMALL_MESH { 2 } else { 1 },
-            max_chains: if are_equal && !has_zones { MAX_EQUAL_CHAINS } else { MAX_UNEQUAL_CHAINS },
+            max_chains: if are_equal && !has_domains { MAX_EQUAL_CHAINS } else { MAX_UNEQUAL_CHAINS },
             order,
         }
     }

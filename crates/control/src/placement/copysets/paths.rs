@@ -184,7 +184,7 @@ impl<'a> Search<'a> {
         let order = &table.rules.order;
         let start = order.iter().position(|drone| *drone == head).expect("the ring has every drone");
         for to in order[start..].iter().chain(&order[..start]).copied() {
-            if Some(to) == from || self.is_final[to] || !table.rules.may_join(to, kept().chain([head])) {
+            if Some(to) == from || self.is_final[to] || !table.rules.domains.may_join(to, kept().chain([head])) {
                 continue;
             }
             let sibling = siblings.iter().find(|(drone, _)| *drone == to);

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use super::paths;
 use crate::placement::Range;
-use crate::placement::quotas::{Quotas, Weights, Zones};
+use crate::placement::domains::Domains;
+use crate::placement::quotas::{Quotas, Weights};
 
 /// Shares are computed in so many parts of a range.
 const RESOLUTION: usize = 1 << 16;
@@ -24,14 +25,14 @@ pub(super) struct Bounds {
 
 impl Bounds {
     /// For each drone's replicas, and for its heads.
-    pub fn of_drones(weights: &Weights, zones: &Zones, factor: usize, ranges: usize) -> (Vec<Self>, Vec<Self>) {
-        let none = vec![0; zones.of.len()];
-        let quotas = Quotas::new(weights, zones, factor, ranges * RESOLUTION, &none, &none);
-        // A quota has been rounded twice, so it may be two parts off.
+    pub fn of_drones(weights: &Weights, domains: &Domains, factor: usize, ranges: usize) -> (Vec<Self>, Vec<Self>) {
+        let none = vec![0; weights.held.len()];
+        let quotas = Quotas::new(weights, domains, factor, ranges * RESOLUTION, &none, &none);
+        // A quota has been rounded three times, so it may be three parts off.
         let bounds = |parts: usize| Self {
             exact: parts as f64 / RESOLUTION as f64,
-            low: (parts + 2) / RESOLUTION,
-            high: parts.saturating_sub(2).div_ceil(RESOLUTION),
+            low: (parts + 3) / RESOLUTION,
+            high: parts.saturating_sub(3).div_ceil(RESOLUTION),
         };
         (quotas.held.into_iter().map(bounds).collect(), quotas.headed.into_iter().map(bounds).collect())
     }
@@ -49,9 +50,7 @@ impl Bounds {
 pub(super) struct Rules {
     pub factor: usize,
     pub ranges: usize,
-    pub zone_of: Vec<usize>,
-    /// The most replicas of a range in one zone.
-    pub zone_copies: usize,
+    pub domains: Domains,
     pub held: Vec<Bounds>,
     pub headed: Vec<Bounds>,
     /// Whether all drones have the same shares.
@@ -74,19 +73,7 @@ impl Rules {
     }
 
     pub fn drones(&self) -> usize {
-        self.zone_of.len()
-    }
-
-    /// Whether a drone may be added to these replicas of a range.
-    pub fn may_join(&self, drone: usize, replicas: impl Iterator<Item = usize>) -> bool {
-        let mut in_zone = 0;
-        for replica in replicas {
-            if replica == drone {
-                return false;
-            }
-            in_zone += usize::from(self.zone_of[replica] == self.zone_of[drone]);
-        }
-        in_zone < self.zone_copies
+        self.held.len()
     }
 }
 
@@ -116,14 +103,15 @@ impl<'a> Table<'a> {
         Self { rules, rows: vec![Vec::new(); drones], held: vec![0; drones], headed: vec![0; drones] }
     }
 
-    /// The present chains, without the replicas that the factor or the zones do not allow.
+    /// The present chains, without the replicas that the factor or the domains do not allow.
     pub fn of(rules: &'a Rules, ranges: &[Range]) -> Self {
         let mut table = Self::empty(rules);
         for Range { head, holders, .. } in ranges {
             let Some(head) = *head else { continue };
             let mut followers = Vec::new();
             for drone in holders.iter().copied() {
-                if followers.len() + 1 < rules.factor && rules.may_join(drone, followers.iter().copied().chain([head]))
+                if followers.len() + 1 < rules.factor
+                    && rules.domains.may_join(drone, followers.iter().copied().chain([head]))
                 {
                     followers.push(drone);
                 }
@@ -246,7 +234,7 @@ impl<'a> Table<'a> {
                 let mut followers = Vec::new();
                 for drone in model {
                     let replicas = followers.iter().copied().chain([head]);
-                    if followers.len() + 1 < rules.factor && rules.may_join(drone, replicas) {
+                    if followers.len() + 1 < rules.factor && rules.domains.may_join(drone, replicas) {
                         followers.push(drone);
                     }
                 }

@@ -87,7 +87,7 @@ impl Mesh {
 }
 
 fn drone(node: u64, weight: u32, zone: &str) -> Drone {
-    Drone { node: NodeId(node), weight, zone: zone.into() }
+    Drone { node: NodeId(node), weight, zone: zone.into(), host: String::new() }
 }
 
 fn equal(count: u64) -> Vec<Drone> {

@@ -547,6 +547,7 @@ pub(super) fn candidate(id: NodeId, incarnation: Incarnation) -> NodeDescriptor 
         name: format!("n{}", id.0),
         addresses: Addresses { peer: format!("n{}:16234", id.0), ..Addresses::default() },
         zone: String::new(),
+        host: String::new(),
         weight: 100,
         role: Role::Drone,
         archives: false,

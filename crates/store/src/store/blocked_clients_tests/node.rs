@@ -121,6 +121,7 @@ impl Node {
             name: "drone".into(),
             addresses: Addresses::default(),
             zone: String::new(),
+            host: String::new(),
             weight: 100,
             role: Role::Drone,
             archives: false,

@@ -47,6 +47,7 @@ function identity({ id, name }, member, report) {
       Role: member && [member.role, member.seat !== "none" && member.seat].filter(Boolean).join(", "),
       Address: member?.client,
       Zone: member?.zone,
+      Host: member?.host,
       "Heads / holds": member && `${format.count(member.heads)} / ${format.count(member.holds)}`,
       Version: report?.version,
       Uptime: report && format.duration(report.uptime_s * 1000),
