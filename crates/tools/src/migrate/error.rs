@@ -41,6 +41,11 @@ pub enum Error {
     CutOver(String),
     #[error("{}", .0.explain("run again with --replace"))]
     Incomplete(Losses),
+    #[error(
+        "{0} keys differ between the source and the mesh, and --verify lists them. A copy without replication misses \
+         the source's writes, so stop all its writers and run again with --replace"
+    )]
+    Differs(u64),
 }
 
 impl CutOverError for Error {

@@ -74,7 +74,7 @@ pub struct Arguments {
     /// Only compare the keys, values and expiry times of both sides. Exits with 1 if they differ.
     #[arg(long, group = "mode")]
     verify: bool,
-    /// Copy once with SCAN and DUMP, without following the source's writes.
+    /// Copy once with SCAN and DUMP, without following the source's writes. Exits with 1 if the sides differ afterwards.
     #[arg(long, group = "mode")]
     scan: bool,
     /// Cut over as soon as the copy has caught up, for a source whose writers are already stopped.
@@ -171,10 +171,5 @@ fn copy(migration: &mut Migration, options: CutOver<'_>, scans: bool) -> Result<
             result => return result.map(|losses| (true, losses)),
         }
     }
-    scan::copy(migration)?;
-    let losses = options.watch.losses(|doubt| {
-        migration.progress.notice(format_args!("checking the keys, because {doubt}"));
-        verify::count_differences(&mut migration.source, &mut migration.target)
-    });
-    if losses.are_accepted(options.cache) { Ok((false, losses)) } else { Err(Error::Incomplete(losses)) }
+    scan::run(migration, options).map(|losses| (false, losses))
 }

@@ -38,7 +38,7 @@ const MIN_PARK: Duration = Duration::from_millis(1500);
 const SETTLE_MARGIN: Duration = Duration::from_secs(2);
 
 /// How far the clocks of the nodes may differ from each other.
-const CLOCK_MARGIN_MS: u64 = 1_000;
+pub const CLOCK_MARGIN_MS: u64 = 1_000;
 
 pub struct Target {
     pub selection: Selection,

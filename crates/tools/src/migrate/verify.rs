@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use keyval_os::clock::wall_ms;
-use keyval_types::Database;
 
 use super::source::Source;
 use super::target::Target;
 use super::{Result, indexes, libraries};
 use crate::transfer::Side;
+use crate::transfer::verify::reading::Reading;
 use crate::transfer::verify::{Comparison, Listing, Sides};
 
 /// Compares the source with the mesh and prints the differences. Returns whether there are none.
@@ -29,45 +29,37 @@ pub fn count_differences(source: &mut Source, target: &mut Target) -> Result<u64
     compare_keys(source, target, Listing::None).map(Comparison::finish)
 }
 
-fn compare_keys(source: &mut Source, target: &mut Target, listing: Listing) -> Result<Comparison> {
+pub fn compare_keys(source: &mut Source, target: &mut Target, listing: Listing) -> Result<Comparison> {
     let sides = Sides {
         target_name: "the mesh",
         has_exact_expiry: source.has_exact_expiry,
         clock: wall_ms,
-        clock_lead_ms: target.clock_lead_ms,
+        clock_lead_ms: target.clock_lead_ms.max(source.clock_lead_ms),
     };
     let mut comparison = Comparison::new(listing, sides);
     let patterns = target.selection.patterns.clone();
     let in_source = source.databases()?;
     for (from, to) in target.scope(&in_source)? {
-        if in_source.contains(&from) {
-            source
-                .scan(from, &patterns, |source, _, keys| compare(&mut comparison, source, target, (from, to), &keys))?;
+        let source_has_it = in_source.contains(&from);
+        let mut compare = |source: &mut Source, target: &mut Target, mut keys: Vec<Bytes>| {
+            // A key that the operator has agreed to skip is no loss.
+            keys.retain(|key| !target.skipped.contains(&(from, key.clone())));
+            comparison.compare(from, &keys, |side, readings| match side {
+                Side::Source if source_has_it => source.read_values(from, readings),
+                Side::Source => {
+                    readings.iter_mut().for_each(Reading::set_absent);
+                    Ok(())
+                }
+                Side::Target => target.read_values(to, readings),
+            })
+        };
+        if source_has_it {
+            source.scan(from, &patterns, |source, _, keys| compare(source, target, keys))?;
         }
         target.scan(to, |target, keys| {
-            if in_source.contains(&from) {
-                let keys = source.doubtful(from, keys)?;
-                return compare(&mut comparison, source, target, (from, to), &keys);
-            }
-            keys.into_iter().for_each(|key| comparison.report_extra(from, key));
-            Ok(())
+            let keys = if source_has_it { source.doubtful(from, keys)? } else { keys };
+            compare(source, target, keys)
         })?;
     }
     Ok(comparison)
-}
-
-fn compare(
-    comparison: &mut Comparison,
-    source: &mut Source,
-    target: &mut Target,
-    (from, to): (u64, Database),
-    keys: &[Bytes],
-) -> Result<()> {
-    // A key that the operator has agreed to skip is no loss.
-    let keys: Vec<Bytes> =
-        keys.iter().filter(|key| !target.skipped.contains(&(from, Bytes::clone(key)))).cloned().collect();
-    comparison.compare(from, &keys, |side, readings| match side {
-        Side::Source => source.read_values(from, readings),
-        Side::Target => target.read_values(to, readings),
-    })
 }

@@ -13,7 +13,8 @@ use super::progress::{Phase, ProgressDisplay};
 use super::triggers::{Requester, Triggers};
 use super::watch::{Doubt, TargetWatch};
 
-const QUIET_TIME: Duration = Duration::from_secs(1);
+/// How long the source's clients must not have written before a copy counts as complete.
+pub const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The error of a tool, as far as the cut-over looks at it.
 pub trait CutOverError: Display {

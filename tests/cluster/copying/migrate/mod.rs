@@ -6,6 +6,7 @@ mod live;
 pub mod mock;
 mod modules;
 mod refusals;
+mod scan;
 pub mod sources;
 pub mod tool;
 mod verify;

@@ -6,24 +6,13 @@ use rustix::process::Signal;
 use super::sources::{self, free_port};
 use super::workload::Workload;
 use super::{Tool, assert_migrated};
-use crate::copying::rdb::data::{DATABASES, run, write_every_type};
+use crate::copying::rdb::data::run;
 use crate::copying::rdb::refusals::count_keys;
 use crate::copying::rdb::server::Program;
 use crate::copying::rdb::{TIMEOUT, connect, start_mesh};
 use crate::mesh::until;
 use crate::security::certificates::Authority;
 use crate::values::Noise;
-
-#[test]
-fn a_source_without_replication_is_scanned_and_the_copy_is_called_not_live() {
-    let Some(path) = Program::Valkey.find() else { return };
-    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &["--rename-command", "PSYNC", ""]));
-    write_every_type(&mut server.client());
-    let tool = Tool::start(&server.address, &mesh.nodes[0].client, &[]).succeeds();
-    assert!(tool.stderr().contains("not live"), "{}", tool.stderr());
-    assert_eq!(tool.last()["live"], false);
-    assert_migrated(&server.address, &mesh, 0, &DATABASES);
-}
 
 #[test]
 fn a_user_that_cannot_write_migrates_over_tls_and_its_password_is_never_printed() {

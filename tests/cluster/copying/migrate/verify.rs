@@ -51,12 +51,14 @@ fn a_value_that_was_decoded_wrongly_is_reported() {
             _ => forward(arguments),
         })
     };
-    let copy_and_verify = |from: String| {
-        Tool::start(&from, at, &["--scan", "--replace", "--match", "k:*"]).succeeds();
-        Tool::start(&from, at, &["--verify", "--match", "k:*"])
-    };
-    assert_eq!(differences(copy_and_verify(disguise("decoded:"))), different_values(&values.map(|(key, _)| key)));
-    assert_eq!(copy_and_verify(disguise("")).succeeds().last()["keys"], values.len());
+    let copy = |from: &str| Tool::start(from, at, &["--scan", "--replace", "--match", "k:*"]);
+    let verify = |from: &str| Tool::start(from, at, &["--verify", "--match", "k:*"]);
+    let wrong = disguise("decoded:");
+    copy(&wrong).fails_with("8 keys differ");
+    assert_eq!(differences(verify(&wrong)), different_values(&values.map(|(key, _)| key)));
+    let right = disguise("");
+    copy(&right).succeeds();
+    assert_eq!(verify(&right).succeeds().last()["keys"], values.len());
 }
 
 #[test]

@@ -11,12 +11,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keyval_client::{Client, command};
 use keyval_messages::client::Reply;
+use keyval_os::clock::wall_ms;
 use keyval_types::{SLOTS, Slot};
 
 pub use self::access::{Access, SourceArguments, TIMEOUT};
 use self::info::Info;
 pub use super::dump::Dump;
 use super::selection::Patterns;
+use super::target::CLOCK_MARGIN_MS;
 use super::{Error, Result};
 
 /// The longest chain of replicas that is followed to its primary.
@@ -29,6 +31,8 @@ pub struct Source {
     pub product: String,
     /// Whether the source has `PEXPIRETIME`. Before Redis 7.0, expiry times can only be derived from `PTTL`.
     pub has_exact_expiry: bool,
+    /// How far the source's clock may be ahead of ours.
+    pub clock_lead_ms: u64,
     /// The address of every source server seen so far, in the order in which `discover` tries them.
     known: Vec<String>,
     /// The address of each slot's primary. A single server has all slots.
@@ -46,6 +50,7 @@ impl Source {
             return Err(Error::Input(format!("--from: {address} is {what}, not a Redis or Valkey server")));
         }
         let major = info.text("redis_version").split('.').next().and_then(|major| major.parse::<u32>().ok());
+        let time_ms = info.text("server_time_usec").parse::<u64>().unwrap_or(0) / 1000;
         let mut source = Self {
             access,
             is_cluster: info.text("cluster_enabled") == "1",
@@ -54,6 +59,7 @@ impl Source {
                 version => format!("Valkey {version}"),
             },
             has_exact_expiry: major.is_some_and(|major| major >= 7),
+            clock_lead_ms: time_ms.saturating_sub(wall_ms()) + CLOCK_MARGIN_MS,
             known: vec![address],
             owners: Vec::new(),
             clients: BTreeMap::new(),

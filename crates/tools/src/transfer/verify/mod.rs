@@ -69,11 +69,20 @@ pub struct Sides {
     pub clock_lead_ms: u64,
 }
 
+struct Difference {
+    key: Bytes,
+    what: String,
+    /// Whether the target lacks the key.
+    is_missing: bool,
+}
+
 pub struct Comparison {
     listing: Listing,
     sides: Sides,
     keys: u64,
     differences: u64,
+    /// How many of the differences are keys that the target lacks.
+    pub missing: u64,
     /// The types whose keys the target is not meant to have.
     pub skipped: Vec<Kind>,
     /// The keys of the last page that differ.
@@ -82,7 +91,7 @@ pub struct Comparison {
 
 impl Comparison {
     pub fn new(listing: Listing, sides: Sides) -> Self {
-        Self { listing, sides, keys: 0, differences: 0, skipped: Vec::new(), differing_keys: Vec::new() }
+        Self { listing, sides, keys: 0, differences: 0, missing: 0, skipped: Vec::new(), differing_keys: Vec::new() }
     }
 
     /// Compares a page of keys. `read` completes the readings of one side.
@@ -97,10 +106,11 @@ impl Comparison {
     ) -> Result<(), E> {
         self.keys += keys.len() as u64;
         let start = Instant::now();
-        let suspects: Vec<Bytes> = self.differing(keys, 0, &mut read)?.into_iter().map(|(key, _)| key).collect();
+        let suspects: Vec<Bytes> = self.differing(keys, 0, &mut read)?.into_iter().map(|it| it.key).collect();
         let margin_ms = 2 * start.elapsed().as_millis() as u64;
         self.differing_keys.clear();
-        for (key, what) in self.differing(&suspects, margin_ms, &mut read)? {
+        for Difference { key, what, is_missing } in self.differing(&suspects, margin_ms, &mut read)? {
+            self.missing += u64::from(is_missing);
             self.differing_keys.push(key.clone());
             self.report(database, key, &what);
         }
@@ -112,7 +122,7 @@ impl Comparison {
         keys: &[Bytes],
         margin_ms: u64,
         mut read: impl FnMut(Side, &mut [Reading]) -> Result<(), E>,
-    ) -> Result<Vec<(Bytes, String)>, E> {
+    ) -> Result<Vec<Difference>, E> {
         let horizon_ms = (self.sides.clock)() + self.sides.clock_lead_ms + margin_ms;
         let mut in_source: Vec<Reading> =
             keys.iter().map(|key| Reading::new(key.clone(), horizon_ms, self.sides.has_exact_expiry)).collect();
@@ -120,12 +130,14 @@ impl Comparison {
         let mut in_target: Vec<Reading> = in_source.iter().map(Reading::counterpart).collect();
         read(Side::Target, &mut in_target)?;
         let difference = |(source, target): (&Reading, &Reading)| {
-            Some((source.key().clone(), self.difference(source.state(), target.state())?))
+            let what = self.difference(source.state(), target.state(), horizon_ms)?;
+            let is_missing = matches!((source.state(), target.state()), (KeyState::Present(_), KeyState::Absent));
+            Some(Difference { key: source.key().clone(), what, is_missing })
         };
         Ok(in_source.iter().zip(&in_target).filter_map(difference).collect())
     }
 
-    fn difference(&self, source: &KeyState, target: &KeyState) -> Option<String> {
+    fn difference(&self, source: &KeyState, target: &KeyState, horizon_ms: u64) -> Option<String> {
         let target_name = self.sides.target_name;
         let tolerance_ms = if self.sides.has_exact_expiry { 0 } else { INEXACT_EXPIRY_TOLERANCE_MS };
         match (source, target) {
@@ -133,18 +145,18 @@ impl Comparison {
             (_, KeyState::Unreadable(why)) => Some(format!("cannot be read in {target_name}: {why}")),
             (KeyState::Absent, KeyState::Absent) => None,
             (KeyState::Present(source), KeyState::Absent) if self.skipped.contains(&source.kind) => None,
+            // Inexact expiry times of one key may lie on either side of the horizon.
+            (KeyState::Present(key), KeyState::Absent) | (KeyState::Absent, KeyState::Present(key))
+                if key.expires_ms.is_some_and(|time| time <= horizon_ms + tolerance_ms) =>
+            {
+                None
+            }
             (KeyState::Present(_), KeyState::Absent) => Some(format!("missing in {target_name}")),
             (KeyState::Absent, KeyState::Present(_)) => Some(format!("only in {target_name}")),
             (KeyState::Present(source), KeyState::Present(target)) => {
                 source.difference(target, tolerance_ms).map(str::to_owned)
             }
         }
-    }
-
-    /// Reports a key of a database that the source does not have.
-    pub fn report_extra(&mut self, database: u64, key: Bytes) {
-        let what = format!("only in {}", self.sides.target_name);
-        self.report(database, key, &what);
     }
 
     pub fn compare_indexes(&mut self, source: &[IndexDefinition], target: &[IndexDefinition]) {
