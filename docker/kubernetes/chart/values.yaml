@@ -81,7 +81,7 @@ mirror:
   to: ""
   # A Secret whose keys become environment variables, such as KEYVAL_TO_PASSWORD.
   existingSecret: ""
-  # For example, ["--read-only"].
+  # For example, ["--name", "east"].
   flags: []
   resources: {}
 

@@ -1,17 +1,21 @@
 //! What a node does before and after it sends an operator's change of a mesh-wide setting to the commander.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
 use keyval_control::spread::Spread;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
+use keyval_messages::tasks::Task;
 use keyval_types::CompressionMode;
 
 use super::pin_zero;
+use super::server_actions::serving_peers;
 use crate::actors::control::groups::{check_packed_fit, check_plain_fit, check_room};
+use crate::actors::control::tasks;
 use crate::actors::state::node::Node;
-use keyval_control::operations::{DEFAULT, OVERRIDABLE};
+use keyval_control::operations::{DEFAULT, OVERRIDABLE, READ_ONLY};
 
 /// How long a reply waits for the change to show on this node.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -52,9 +56,15 @@ fn check_override(node: &Node, key: &str, value: &str) -> Result<(), String> {
 }
 
 /// Waits briefly until this node has adopted a committed change, so that the client's next command sees it.
-pub(super) async fn finish(node: &Node, order: &MeshOrder) {
+pub(super) async fn finish(node: &Arc<Node>, order: &MeshOrder) {
     let MeshOrder::Admin(Order::Configure { key, value }) = order else { return };
     let has_change =
         |node: &Node| node.observed().is_some_and(|known| known.dictionary.would_configure(key, value) == Ok(false));
     let _ = timeout(MAX_WAIT, node.wait_until(has_change)).await;
+    // A mirror starts to copy after this reply, so no other node may still accept writes by then.
+    if key == READ_ONLY
+        && let Some(version) = node.observed().map(|known| known.dictionary.version)
+    {
+        let _ = tasks::run_on(node, serving_peers(node), Task::Adopt(version)).await;
+    }
 }

@@ -145,6 +145,7 @@ fn a_mirror_continues_from_a_stored_checkpoint() {
         until("the new value arrives", TIMEOUT, || ask(&mut client, "GET name") == "later");
         assert!(tool.stderr().contains("continuing from the target's checkpoint"), "{}", tool.stderr());
         expect(&mut client, &[("GET mail:1", "hello"), ("SELECT 3", "OK"), ("GET name", "db3")]);
+        expect(&mut client, &[("SET name stray", "-READONLY You can't write against a read only mesh.")]);
     }
 }
 

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 
 use super::mirror::{follow, mirror};
 use super::{PATIENCE, small, start, tool};
+use crate::copying::migrate::mock;
 use crate::copying::rdb::connect;
 use crate::copying::rdb::contents::{assert_same, contents};
 use crate::copying::rdb::data::{repeat, run, write_every_type};
@@ -51,6 +52,73 @@ fn a_mirror_reports_its_lag_guards_its_target_repairs_it_and_stops_cleanly() {
     run(stray, "SET a 9");
     run(&mut connect(at), "MESH MIRROR FORGET east");
     until("the source has forgotten it", PATIENCE, || tool(at, &["ctl", "status"]).unwrap()["followers"].is_null());
+}
+
+#[track_caller]
+fn assert_read_only(at: &str) {
+    let reply = connect(at).ask(&["SET", "a", "stray"]).unwrap();
+    assert!(matches!(&reply, Reply::Error(why) if why.starts_with("READONLY")), "{reply:?}");
+}
+
+#[test]
+fn a_target_mesh_is_read_only_by_default_until_it_is_promoted_or_cut_over() {
+    let source = start(small(1));
+    let mut target = start(small(2).with("KEYVAL__ARCHIVE__MODE", "through"));
+    let at = &source.nodes[0].client;
+    let [to, other] = [0, 1].map(|node| target.nodes[node].client.clone());
+    run(&mut connect(at), "SET a 1");
+    let running = follow(at, &to, &[]);
+    assert_read_only(&other);
+    drop(running);
+    assert_read_only(&to);
+    target.kill_all();
+    target.start_again();
+    assert_read_only(&other);
+
+    let running = follow(at, &to, &[]);
+    run(&mut connect(at), "SET later 1");
+    until_exists(&to, "later");
+    assert_read_only(&to);
+    running.cut_over();
+    run(&mut connect(&other), "SET a 2");
+    // A service manager starts the mirror again, which must not disturb the clients.
+    mirror(at, &to, &[]).fails_with("is not a mirror");
+    run(&mut connect(&to), "SET a 3");
+
+    drop(follow(at, &to, &["--replace"]));
+    assert_read_only(&other);
+    mirror(at, &to, &["--promote"]).succeeds();
+    run(&mut connect(&other), "SET a 4");
+}
+
+#[test]
+fn a_key_that_is_written_just_before_the_target_becomes_read_only_stops_the_mirror() {
+    let source = start(small(1));
+    let target = start(small(1));
+    let at = &source.nodes[0].client;
+    run(&mut connect(at), "SET a mirrored");
+    let to = mock::start(&target.nodes[0].client, |arguments, forward| {
+        if arguments.get(1).is_some_and(|name| name == "CONFIGURE") {
+            forward(&["SETNX", "a", "acknowledged"].map(Into::into));
+        }
+        forward(arguments)
+    });
+    mirror(at, &to, &["--cut-over"]).fails_with("keys in database 0");
+    let reply = connect(&target.nodes[0].client).call(&["SET", "a", "later", "GET"]).unwrap();
+    assert_eq!(reply, Reply::bulk("acknowledged"));
+}
+
+#[test]
+fn a_mirror_whose_user_cannot_guard_the_target_fails_and_leaves_it_writable() {
+    let source = start(small(1));
+    let target = start(small(1));
+    let to = &target.nodes[0].client;
+    for denied in ["configure", "mirror"] {
+        run(&mut connect(to), &format!("ACL SETUSER copier reset on >secret ~* +@all -mesh|{denied}"));
+        let flags = ["--cut-over", "--to-user", "copier", "--to-password", "secret"];
+        mirror(&source.nodes[0].client, to, &flags).fails_with("cannot make the target read-only");
+        run(&mut connect(to), "DEL a");
+    }
 }
 
 #[test]

@@ -9,6 +9,9 @@ use crate::transfer::losses::Losses;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+/// Follows any advice to write to the target.
+pub const WRITE_ADVICE: &str = "(in a mesh, after `keyval ctl config set read_only false`)";
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -27,7 +30,7 @@ pub enum Error {
     Rewound,
     #[error(
         "the target evicted {0} keys, and the mirror's checkpoint is gone too; give it more memory, empty it with \
-         FLUSHALL and run the mirror again"
+         FLUSHALL {WRITE_ADVICE} and run the mirror again"
     )]
     CheckpointEvicted(u64),
     #[error("another `keyval mirror` has taken over this target")]
@@ -48,7 +51,7 @@ pub enum Error {
     Loss(RangeId),
     #[error("the cut-over failed: {0}")]
     CutOver(String),
-    #[error("the cut-over failed: {}", .0.explain("empty it with FLUSHALL, so that the mirror copies everything again"))]
+    #[error("the cut-over failed: {}", .0.explain(&format!("empty it with FLUSHALL {WRITE_ADVICE}, so that the mirror copies everything again")))]
     Incomplete(Losses),
 }
 

@@ -148,11 +148,27 @@ impl<'a> Follower<'a> {
     }
 
     /// Continues from the target's checkpoint, or starts in a target that is empty or may be emptied (`replace`).
+    ///
+    /// A mesh is made read-only first, because the mirror would overwrite what other clients write.
+    /// The target is examined before that, so that one in use is not disturbed, and again
+    /// afterwards, when no client can add a key any more.
     pub fn attach(&mut self, replace: bool) -> Result<()> {
         self.has_replace_flag |= replace;
+        let mut is_read_only = false;
         loop {
-            let resumed = self.target.load()?.filter(|saved| saved.source == self.source.mesh);
-            let emptied = if resumed.is_some() { Vec::new() } else { self.databases_to_empty(replace)? };
+            let saved = self.target.load()?;
+            let is_mirror = saved.is_some();
+            let resumed = saved.filter(|saved| saved.source == self.source.mesh);
+            let emptied = if resumed.is_some() { Ok(Vec::new()) } else { self.databases_to_empty(replace) };
+            if emptied.is_err() && is_read_only && !is_mirror {
+                self.target.release(&Checkpoint::default())?;
+            }
+            let emptied = emptied?;
+            if !is_read_only {
+                self.target.make_read_only()?;
+                is_read_only = true;
+                continue;
+            }
             match self.target.claim(&self.source.mesh, &emptied, self.has_replace_flag) {
                 // The last batch of an earlier process has arrived meanwhile.
                 Err(Error::Rewound) => continue,
@@ -173,10 +189,6 @@ impl<'a> Follower<'a> {
             self.repairs.clear();
             return Ok(());
         }
-    }
-
-    pub fn make_target_read_only(&mut self) -> Result<()> {
-        self.target.server.retry(Duration::MAX, |server| server.set_read_only(true))
     }
 
     /// Continues from whatever checkpoint the target has now. A target that has evicted it would do
@@ -248,7 +260,7 @@ impl<'a> Follower<'a> {
         if mark.is_some() && !(replace && self.source_value(checkpoint::TOOK_OVER_KEY)? == mark) {
             return Err(Error::Input(format!(
                 "the target was cut over or promoted, or mirrors another mesh, and --replace works only once; \
-                 to delete its data again, first delete the key {} in it",
+                 to delete its data again, end any mirror into it with --promote, and delete the key {} in it",
                 checkpoint::REPLACED_KEY
             )));
         }

@@ -113,7 +113,7 @@ pub struct Arguments {
     /// If a range of the source has lost all its replicas and restarted empty, delete its keys in the target too, instead of stopping.
     #[arg(long, conflicts_with_all = ["verify", "promote"])]
     accept_loss: bool,
-    /// Make the target mesh refuse the writes of other clients, until the cut-over or --promote.
+    /// Fail unless the target is a mesh. A mesh always refuses the writes of other clients, until the cut-over or --promote.
     #[arg(long, conflicts_with_all = ["verify", "promote"])]
     read_only: bool,
     /// Leave out the keys of these types, such as json,bloom, because the target lacks them.
@@ -179,10 +179,6 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     let watch = begin_watch();
     let mut follower = Follower::new(source, target, &watch, ProgressDisplay::start(arguments.json), options);
     follower.attach(arguments.replace)?;
-    // Only now is it certain that this mesh is meant to be a mirror.
-    if arguments.read_only {
-        follower.make_target_read_only()?;
-    }
     match arguments.cut_over {
         true => triggers.request_cut_over(),
         false => cut_over::announce(&follower.progress, &triggers),

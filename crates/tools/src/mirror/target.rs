@@ -13,6 +13,7 @@ use keyval_os::output::complain;
 
 use super::checkpoint::{self, Checkpoint, Field};
 use super::edit::{Basis, Command, Edit};
+use super::error::WRITE_ADVICE;
 use super::server::{Server, Side, is_full, is_temporary, receive, strings};
 use super::{Error, Result};
 
@@ -74,10 +75,27 @@ impl Target {
     pub fn load(&mut self) -> Result<Option<Checkpoint>> {
         let reply = self.server.retry(FOREVER, |server| server.call(0, &["HGETALL", checkpoint::KEY]))?;
         let fields: Vec<_> = strings(reply).collect();
-        let damaged = || Error::Refused(Side::Target, format!("the key {} is damaged; delete it", checkpoint::KEY));
+        let damaged = || {
+            Error::Refused(Side::Target, format!("the key {} is damaged; delete it {WRITE_ADVICE}", checkpoint::KEY))
+        };
         let checkpoint = Checkpoint::parse(&fields).ok_or_else(damaged)?;
         self.batch.clone_from(&checkpoint.batch);
         Ok((!fields.is_empty()).then_some(checkpoint))
+    }
+
+    /// Makes a mesh refuse the writes of other clients until [`Self::release`], also while no mirror runs.
+    pub fn make_read_only(&mut self) -> Result<()> {
+        if self.server.mesh.is_none() {
+            return Ok(());
+        }
+        let result = self.server.retry(FOREVER, |server| {
+            // A user who may not ask for the exemption would lock the mirror out too.
+            server.call(0, &["MESH", "MIRROR", "WRITE"])?;
+            server.set_read_only(true)
+        });
+        result.map_err(|error| {
+            Error::Input(format!("cannot make the target read-only with MESH MIRROR and MESH CONFIGURE: {error}"))
+        })
     }
 
     /// The databases that have keys.
