@@ -118,6 +118,19 @@ fn the_printed_commands_replace_a_dead_host_remove_another_and_reinstall_a_lost_
 }
 
 #[test]
+fn the_printed_commands_drain_down_to_one_copy_only_after_the_factor_is_lowered() {
+    let script = r#"keyval init mesh --hosts a,b > commands
+        . ./commands
+        keyval init mesh --remove b > commands
+        if bash commands 2>&1; then exit 1; fi
+        keyval ctl config set replication.factor 1
+        bash commands"#;
+    let Some(output) = at_the_desk(script) else { return };
+    let refusal = output.find("leaves only one copy").expect(&output);
+    assert!(output.find("b has left the mesh.") > Some(refusal), "{output}");
+}
+
+#[test]
 fn one_host_under_two_names_is_refused() {
     let script = "if keyval init mesh --hosts a,b,10.78.0.1 2>&1; then exit 1; fi";
     let Some(output) = at_the_desk(script) else { return };

@@ -122,7 +122,10 @@ class Release:
         status = self.ask("STATUS")
         roster = [node["name"] for node in self.ask("NODES")["nodes"] if node["state"] == "up"]
         is_moving = any(problem["code"].startswith(("ranges-", "seats-", "node-")) for problem in status["problems"])
-        return status["well"] and not is_moving and roster == names and status["nodes"]["voters"] == replicas
+        # A mesh that has shrunk to one pod has fewer copies than its replication.factor.
+        expected = {"no-redundancy"} if replicas == 1 else set()
+        is_well = {problem["code"] for problem in status["problems"] if problem["grave"]} <= expected
+        return is_well and not is_moving and roster == names and status["nodes"]["voters"] == replicas
 
     def settle(self, replicas: int, replaced: set[str] | None = None) -> None:
         until(f"{replicas} pods have settled", lambda: self.is_settled(replicas, replaced))

@@ -94,10 +94,12 @@ fn ask_each(
 }
 
 /// Why `keyval ctl status` would fail at this node. A mesh that was stopped for a while has an overdue
-/// backup, and serves all the same.
+/// backup, and one that has shrunk has too few drones. Both serve all the same.
 fn serious_problem(client: &mut Client) -> Result<Option<String>, ClientError> {
     let status: Status = client.json(&["MESH", "STATUS"])?;
-    let serious = status.problems.into_iter().find(|problem| problem.grave && problem.code != "backup-overdue");
+    let lasting = ["backup-overdue", "no-redundancy", "few-drones"];
+    let serious =
+        status.problems.into_iter().find(|problem| problem.grave && !lasting.contains(&problem.code.as_str()));
     Ok(serious.map(|problem| problem.what))
 }
 

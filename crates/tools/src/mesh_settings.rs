@@ -3,6 +3,7 @@
 use keyval_client::Client;
 use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
+use keyval_messages::ownership::MeshSettings;
 
 /// The value in effect at the asked node. None if the node lacks the setting, or the user may not read it.
 pub fn value(client: &mut Client, key: &str) -> Option<String> {
@@ -18,4 +19,10 @@ pub fn value(client: &mut Client, key: &str) -> Option<String> {
 /// The release whose defaults the mesh uses. The tools use their newest if the node does not tell.
 pub fn compatibility(client: &mut Client) -> Compatibility {
     value(client, Compatibility::KEY).and_then(|value| value.parse().ok()).unwrap_or(Compatibility::NEWEST)
+}
+
+/// `replication.factor`, or its default if the node does not tell.
+pub fn replication_factor(client: &mut Client) -> u8 {
+    let factor = value(client, "replication.factor").and_then(|value| value.parse().ok());
+    factor.unwrap_or_else(|| MeshSettings::default().factor)
 }

@@ -120,7 +120,7 @@ fn a_drop_ends_the_wait_for_an_absent_node_and_says_where_its_ranges_continue() 
     let mesh = two_of_three_return("1h");
     let mut reply = String::new();
     until("the commander knows that the node is silent", PATIENCE, || {
-        reply = mesh.ctl(0, &["drop", "node-3"]).expect("a reply").to_string();
+        reply = mesh.ctl(0, &["drop", "--yes", "node-3"]).expect("a reply").to_string();
         !reply.contains("try again in a moment")
     });
     assert!(

@@ -157,7 +157,7 @@ fn assert_keeps_old_data(plan: Plan, restarts_joiner: bool) {
     let third = 3 - head - tail;
     let lost = mesh.nodes[tail].name.clone();
     until("the new head is dropped", PATIENCE, || {
-        mesh.ctl(third, &["drop", &lost]).is_some_and(|it| it["error"].is_null())
+        mesh.ctl(third, &["drop", "--yes", &lost]).is_some_and(|it| it["error"].is_null())
     });
     until("all ranges are served", PATIENCE, || matches!(mesh.ask(third, &["DBSIZE"]), Ok(Reply::Integer(_))));
 

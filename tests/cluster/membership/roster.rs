@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, binary, until};
 
+const PATIENCE: Duration = Duration::from_secs(60);
+
 #[test]
 fn a_local_mesh_is_healthy_and_even_when_it_reports_ready() {
     let mesh = Mesh::of(Plan::of(3, 2).spread());
@@ -31,9 +33,9 @@ fn keyval_local_fails_and_is_never_ready_while_another_mesh_has_its_ports() {
     }
 }
 
-/// Runs `keyval ctl drop` on a pseudo-terminal on which `typed` is entered. Returns whether it succeeded, and the screen.
-fn drop_on_a_terminal(mesh: &Mesh, arguments: &str, typed: &str) -> (bool, String) {
-    let command = format!("'{}' ctl --at {} drop {arguments}", binary(), mesh.nodes[0].client);
+/// Runs `keyval ctl` on a pseudo-terminal on which `typed` is entered. Returns whether it succeeded, and the screen.
+fn on_a_terminal(mesh: &Mesh, arguments: &str, typed: &str) -> (bool, String) {
+    let command = format!("'{}' ctl --at {} {arguments}", binary(), mesh.nodes[0].client);
     let mut script = Command::new("script");
     script
         .args(["--quiet", "--return", "--command", &command, "/dev/null"])
@@ -50,16 +52,85 @@ fn on_a_terminal_a_live_node_is_dropped_only_after_confirmation() {
     let mesh = Mesh::of(Plan::of(4, 3).with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_settled(0, Duration::from_secs(30));
     for declined in ["\n", "n\n"] {
-        let (succeeded, screen) = drop_on_a_terminal(&mesh, "node-4", declined);
+        let (succeeded, screen) = on_a_terminal(&mesh, "drop node-4", declined);
         assert!(!succeeded && screen.contains("is up and holds") && screen.contains("[y/N]"), "{screen}");
         assert_eq!(mesh.roster_size(0), Some(4));
     }
-    let (succeeded, screen) = drop_on_a_terminal(&mesh, "node-4", "y\n");
+    let (succeeded, screen) = on_a_terminal(&mesh, "drop node-4", "y\n");
     assert!(succeeded, "{screen}");
     mesh.until_well(0, 3, Duration::from_secs(30));
     until("the dropped node has exited", Duration::from_secs(30), || mesh.is_gone(3));
-    let (succeeded, screen) = drop_on_a_terminal(&mesh, "--yes node-3", "");
+    let (succeeded, screen) = on_a_terminal(&mesh, "drop --yes node-3", "");
     assert!(succeeded && !screen.contains("[y/N]"), "{screen}");
+}
+
+/// Runs `keyval ctl` as a script does. Returns whether it succeeded, and what it printed.
+fn without_a_terminal(mesh: &Mesh, node: usize, arguments: &str) -> (bool, String) {
+    let mut ctl = Command::new(binary());
+    let output = ctl.args(["ctl", "--at", &mesh.nodes[node].client]).args(arguments.split(' ')).output();
+    let output = output.expect("ctl starts");
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+fn start_three(copies: u8) -> Mesh {
+    let plan = Plan::of(3, copies).hasty().with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__FAILURE_TIMEOUT", "2s");
+    let mesh = Mesh::of(plan.spread().with("KEYVAL__ARCHIVE__MODE", "through"));
+    mesh.until_settled(0, PATIENCE);
+    until("all nodes vote", PATIENCE, || mesh.ctl(0, &["status"]).is_some_and(|it| it["nodes"]["voters"] == 3));
+    mesh
+}
+
+#[test]
+fn without_a_terminal_a_last_copy_is_dropped_only_with_yes() {
+    let mesh = start_three(1);
+    let commander = mesh.commander(&[0, 1, 2]).0;
+    let lost = mesh.others(commander)[0];
+    let drop = format!("drop {}", mesh.nodes[lost].name);
+    mesh.kill(lost);
+    until("the node is suspect", PATIENCE, || {
+        mesh.ctl(commander, &["status"]).is_some_and(|it| it["nodes"]["up"] == 2)
+    });
+    let (succeeded, text) = without_a_terminal(&mesh, commander, &drop);
+    assert!(!succeeded && text.contains("gives up its copy") && text.contains("--yes"), "{text}");
+    assert_eq!(mesh.roster_size(commander), Some(3));
+    let (succeeded, text) = without_a_terminal(&mesh, commander, &format!("{drop} --yes"));
+    assert!(succeeded, "{text}");
+    mesh.until_well(commander, 2, PATIENCE);
+}
+
+#[test]
+fn a_drain_down_to_one_copy_needs_confirmation() {
+    let mesh = start_three(2);
+    let (succeeded, text) = without_a_terminal(&mesh, 0, "drain node-3");
+    assert!(succeeded, "{text}");
+    let (succeeded, text) = without_a_terminal(&mesh, 0, "drain node-2");
+    assert!(!succeeded && text.contains("only one copy") && text.contains("--yes"), "{text}");
+    let (succeeded, text) = without_a_terminal(&mesh, 0, "drain node-2 --dry-run");
+    assert!(succeeded && text.contains("only one copy"), "{text}");
+    let (succeeded, screen) = on_a_terminal(&mesh, "drain node-2", "n\n");
+    assert!(!succeeded && screen.contains("only one copy") && screen.contains("[y/N]"), "{screen}");
+    mesh.until_well(0, 2, PATIENCE);
+    let (succeeded, text) = without_a_terminal(&mesh, 0, "drain node-2 --yes");
+    assert!(succeeded, "{text}");
+    until("the drained node has left", PATIENCE, || mesh.roster_size(0) == Some(1));
+}
+
+#[test]
+fn a_mesh_that_has_shrunk_below_its_factor_is_unhealthy_until_the_factor_is_lowered() {
+    let mesh = start_three(3);
+    for (name, left, code) in [("node-3", 2, "[few-drones]"), ("node-2", 1, "[no-redundancy]")] {
+        assert!(matches!(mesh.ask(0, &["MESH", "DRAIN", name]), Ok(Reply::Bulk(_))));
+        until("the drained node has left", PATIENCE, || mesh.roster_size(0) == Some(left));
+        let (is_healthy, text) = without_a_terminal(&mesh, 0, "status");
+        assert!(!is_healthy && text.lines().any(|line| line.starts_with("ERROR") && line.ends_with(code)), "{text}");
+        // A supervisor must not restart or hold back the remaining nodes.
+        for probe in ["health", "ready"] {
+            until(probe, PATIENCE, || without_a_terminal(&mesh, 0, probe).0);
+        }
+        let (succeeded, text) = without_a_terminal(&mesh, 0, &format!("config set replication.factor {left}"));
+        assert!(succeeded, "{text}");
+        mesh.until_well(0, left, PATIENCE);
+    }
 }
 
 #[test]
@@ -112,7 +183,7 @@ fn a_mesh_that_grew_to_nine_and_shrank_to_three_survives_its_commander() {
         mesh.kill(gone);
         let name = mesh.nodes[gone].name.clone();
         until("the operator's drop is taken", Duration::from_secs(20), || {
-            mesh.ctl(0, &["drop", &name]).is_some_and(|reply| reply["error"].is_null())
+            mesh.ctl(0, &["drop", "--yes", &name]).is_some_and(|reply| reply["error"].is_null())
         });
         mesh.nodes.pop();
         until("it is off the roster", Duration::from_secs(20), || mesh.roster_size(0) == Some(gone));

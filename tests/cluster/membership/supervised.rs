@@ -103,7 +103,12 @@ fn a_majority_that_stops_for_good_hands_over_its_keys_and_votes_and_may_return_a
     mesh.terminate(0);
     mesh.terminate(1);
     until("both have exited", PATIENCE, || mesh.is_gone(0) && mesh.is_gone(1));
-    mesh.until_well(2, 1, PATIENCE);
+    until("both are off the roster", PATIENCE, || mesh.roster_size(2) == Some(1));
+    until("the lack of a second copy is the only serious problem", PATIENCE, || {
+        let status = mesh.ctl(2, &["status"]).expect("a status");
+        let serious = status["problems"].as_array().expect("a list").iter().filter(|problem| problem["grave"] == true);
+        serious.map(|problem| &problem["code"]).eq(["no-redundancy"])
+    });
     assert_has_keys(&mesh, 2);
 
     mesh.restart(0);

@@ -76,7 +76,7 @@ fn no_acknowledged_write_is_lost_with_the_directories_of_all_replicas() {
     for node in &lost {
         until("the drop is accepted", Duration::from_secs(20), || {
             let name = mesh.nodes[*node].name.clone();
-            mesh.ctl(left, &["drop", &name]).is_some_and(|answer| answer["lines"].is_array())
+            mesh.ctl(left, &["drop", "--yes", &name]).is_some_and(|answer| answer["lines"].is_array())
         });
     }
     until("all is served again", Duration::from_secs(30), || mesh.is_well(left));

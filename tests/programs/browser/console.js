@@ -124,10 +124,20 @@ async function readExplanation(page) {
 
 async function drainNode(page) {
   await open(page, "Overview");
-  await press(page, "Drain: node-3");
   const dialog = page.getByRole("dialog");
+  const confirm = dialog.getByRole("button", { name: "Drain" });
+  const warn = (preview) => Object.assign(preview, { warning: MARKUP });
+  await withReplies(page, "actions/preview", warn, async () => {
+    await press(page, "Drain: node-3");
+    await see(dialog.getByRole("alert"), MARKUP);
+    assert.equal(await confirm.isDisabled(), true);
+    await dialog.getByRole("checkbox").check();
+    await confirm.click({ trial: true });
+  });
+  // The real preview has no warning, because two drones stay.
+  await dialog.getByRole("checkbox").waitFor({ state: "detached" });
   await see(dialog, /\d+ ranges: \d+ copies are made/);
-  await dialog.getByRole("button", { name: "Drain" }).click();
+  await confirm.click();
   await see(page, /node-3 is draining/);
   await page.getByRole("row", { name: /node-3/ }).waitFor({ state: "detached" });
 }

@@ -50,7 +50,12 @@ pub(super) fn is_earlier_incarnation(view: &View<'_>, member: &Member) -> bool {
 
 /// The state of a member. An incarnation that is not admitted yet is `joining`.
 fn state(view: &View<'_>, member: &Member) -> &'static str {
-    if is_earlier_incarnation(view, member) { "joining" } else { standing(member.standing) }
+    match member.standing {
+        _ if is_earlier_incarnation(view, member) => "joining",
+        // The standing changes one commit after the drain is confirmed, and the next drain may be quicker.
+        MemberState::Up if member.drains => "draining",
+        other => standing(other),
+    }
 }
 
 pub(super) fn standing(standing: MemberState) -> &'static str {

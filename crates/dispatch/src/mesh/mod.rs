@@ -7,13 +7,13 @@
 
 pub mod deprecated;
 mod describe;
-mod dropping;
 mod explain;
 mod groups;
 mod incidents;
 mod indexes;
 mod memory;
 mod problems;
+mod removal;
 mod reports;
 mod settings;
 mod stalls;
@@ -46,8 +46,6 @@ use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 #[doc(hidden)]
 pub use crate::configuration::unset_value;
 pub use describe::{locate, map, nodes};
-#[doc(hidden)]
-pub use dropping::{MapReplicas, drop_warning};
 pub use explain::explain;
 #[doc(hidden)]
 pub use groups::{groups_reply, lists_groups};
@@ -57,6 +55,8 @@ pub use incidents::{recent_losses, without_worst};
 pub use memory::{lists_memory, memory_reply};
 #[doc(hidden)]
 pub use problems::problems;
+#[doc(hidden)]
+pub use removal::{MapReplicas, drain_warning, drop_warning};
 pub use reports::{MAX_REPORT_ENTRIES, count_and_rescan, report_count, reports_reply};
 #[doc(hidden)]
 pub use settings::{SavedGroup, SavedRule, SettingsReport};

@@ -1,20 +1,47 @@
-//! Asks the operator for confirmation, as before `keyval ctl drop` removes a live node or gives up data.
+//! Asks the operator for confirmation, as before a node's removal gives up copies of the data.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use keyval_client::{Client, ClientError};
-use keyval_dispatch::mesh::drop_warning;
+use keyval_dispatch::mesh::{drain_warning, drop_warning};
 use keyval_messages::status::{NodeStatus, Nodes};
 
-/// Returns what to pass to `MESH DROP`, or `None` if the operator declines. A confirmed node is named by its id, because its name may
-/// pass to a successor while the question is open.
-pub(super) fn node_to_drop(client: &mut Client, name_or_id: &str) -> Result<Option<String>, ClientError> {
-    let roster: Nodes = client.json(&["MESH", "NODES"])?;
-    // The mesh explains why a name matches no node, or several.
-    let Some(node) = find(&roster.nodes, name_or_id) else { return Ok(Some(name_or_id.to_owned())) };
-    let is_confirmed = drop_warning(node, &roster.nodes, &client.json(&["MESH", "MAP"])?)
-        .is_none_or(|warning| ask(&format!("{warning}\nDrop it?")));
-    Ok(is_confirmed.then(|| node.id.clone()))
+use crate::mesh_settings;
+
+#[derive(Clone, Copy)]
+pub(super) enum Removal {
+    Drop,
+    Drain,
+}
+
+impl Removal {
+    /// The node's id, and the warning about its removal, if there is one.
+    pub fn examine(self, client: &mut Client, name_or_id: &str) -> Result<(String, Option<String>), ClientError> {
+        let Nodes { nodes, .. } = client.json(&["MESH", "NODES"])?;
+        let node = find(&nodes, name_or_id).ok_or_else(|| {
+            ClientError::Refused(format!("{name_or_id:?} names no single node; `keyval ctl nodes` lists them"))
+        })?;
+        let warning = match self {
+            Self::Drop => drop_warning(node, &nodes, &client.json(&["MESH", "MAP"])?),
+            Self::Drain => drain_warning(node, &nodes, mesh_settings::replication_factor(client)),
+        };
+        Ok((node.id.clone(), warning))
+    }
+
+    /// Fails unless the removal is harmless, or the operator accepts its warning on a terminal. Returns the node's id,
+    /// because its name may pass to a successor while the question is open.
+    pub fn confirm(self, client: &mut Client, name_or_id: &str) -> Result<String, ClientError> {
+        let (id, warning) = self.examine(client, name_or_id)?;
+        let Some(warning) = warning else { return Ok(id) };
+        if !io::stdin().is_terminal() {
+            let warning = warning.replace('\n', " ");
+            return Err(ClientError::Refused(format!("{warning} Nothing was changed; --yes goes ahead anyway")));
+        }
+        match ask(&format!("{warning}\nGo ahead anyway?")) {
+            true => Ok(id),
+            false => Err(ClientError::Refused("cancelled; nothing was changed".into())),
+        }
+    }
 }
 
 /// The node with this name, or else the only one whose id begins like this.

@@ -24,7 +24,7 @@ mod slowlog;
 mod top;
 mod usage;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
@@ -41,6 +41,7 @@ use serde::de::DeserializeOwned;
 
 pub(crate) use self::ready::obstacles as readiness_obstacles;
 use super::backup::{self, ExportFormat, Failure, Target};
+use confirm::Removal;
 use placement::{FullMap, Grouped};
 
 /// The reply timeout: longer than any administrative command takes to reach the commander and be committed.
@@ -143,22 +144,26 @@ enum Verb {
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
-    /// Remove a permanently stopped node from the roster immediately. On a terminal, asks first if the node is running or ranges
-    /// wait for its data.
+    /// Remove a permanently stopped node from the roster immediately. Asks first if the node is running or ranges may need
+    /// its data.
     Drop {
         /// The node's name or id.
         node: String,
-        /// Do not ask for confirmation.
+        /// Do not ask for confirmation. Without a terminal, a drop that needs it fails otherwise.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Move all ranges off a node without blocking clients. The node then leaves the mesh and exits.
+    /// Move all ranges off a node without blocking clients. The node then leaves the mesh and exits. Asks first if fewer
+    /// drones than replication.factor would stay.
     Drain {
         /// The node's name or id.
         node: String,
         /// Only list the ranges that would move.
         #[arg(long)]
         dry_run: bool,
+        /// Do not ask for confirmation. Without a terminal, a drain that needs it fails otherwise.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Cancel a drain, so that the node stays in the mesh.
     Abort {
@@ -365,12 +370,20 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         }
         Verb::StepDown { to: None } => asked.order(&["STEPDOWN"], false),
         Verb::StepDown { to: Some(to) } => asked.order(&["STEPDOWN", to], false),
-        Verb::Drop { node, yes } if *yes || !io::stdin().is_terminal() => asked.order(&["DROP", node], false),
-        Verb::Drop { node, .. } => match confirm::node_to_drop(asked.client, node)? {
-            Some(node) => asked.order(&["DROP", &node], false),
-            None => Err(ClientError::Refused("cancelled; nothing was dropped".into())),
-        },
-        Verb::Drain { node, dry_run } => asked.order(&["DRAIN", node], *dry_run),
+        Verb::Drop { node, yes } => {
+            let node = if *yes { node.clone() } else { Removal::Drop.confirm(asked.client, node)? };
+            asked.order(&["DROP", &node], false)
+        }
+        Verb::Drain { node, dry_run: true, .. } => {
+            if let (_, Some(warning)) = Removal::Drain.examine(asked.client, node)? {
+                complain(format_args!("warning: {}", warning.replace('\n', " ")));
+            }
+            asked.order(&["DRAIN", node], true)
+        }
+        Verb::Drain { node, yes, .. } => {
+            let node = if *yes { node.clone() } else { Removal::Drain.confirm(asked.client, node)? };
+            asked.order(&["DRAIN", &node], false)
+        }
         Verb::Abort { node } => asked.order(&["ABORT", node], false),
         Verb::Promote { node } => asked.order(&["PROMOTE", node], false),
         Verb::Demote { node } => asked.order(&["DEMOTE", node], false),

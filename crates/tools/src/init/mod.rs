@@ -57,6 +57,7 @@ pub struct Arguments {
     #[arg(long)]
     commands: bool,
     /// Take a host out of the running mesh, as the commands of --replace and --remove do. It is drained, or dropped if it is dead.
+    /// Fails if that would give up data, or leave fewer drones than replication.factor after a drain.
     #[arg(long, value_name = "HOST")]
     retire: Option<Host>,
     /// Wait until all hosts form one healthy mesh, which has a backup if it should. Exits with 1 otherwise.

@@ -1,16 +1,17 @@
-//! `keyval init --retire`: takes a host out of the running mesh without giving up any data.
+//! `keyval init --retire`: takes a host out of the running mesh without giving up any data or copy.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use keyval_client::{Client, ClientError};
-use keyval_dispatch::mesh::{MapReplicas, drop_warning};
+use keyval_dispatch::mesh::{drain_warning, drop_warning};
 use keyval_messages::status::Nodes;
 use keyval_os::output::{complain, escape_controls};
 
 use super::directory::Directory;
 use super::host::Host;
 use super::login::Login;
+use crate::mesh_settings;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -55,16 +56,14 @@ fn advance(client: &mut Client, host: &Host) -> Result<Option<usize>, ClientErro
         return Err(ClientError::Refused("the asked node is not in a mesh".into()));
     }
     let Some(node) = nodes.iter().find(|node| host.has_address(&node.client)) else { return Ok(None) };
-    match node.state.as_str() {
-        "draining" => {}
-        "suspect" => {
-            let map: MapReplicas = client.json(&["MESH", "MAP"])?;
-            if let Some(warning) = drop_warning(node, &nodes, &map) {
-                return Err(ClientError::Refused(warning.replace('\n', " ")));
-            }
-            client.call(&["MESH", "DROP", &node.id])?;
-        }
-        _ => drop(client.call(&["MESH", "DRAIN", &node.id])?),
+    let (order, warning) = match node.state.as_str() {
+        "draining" => return Ok(Some(node.holds)),
+        "suspect" => ("DROP", drop_warning(node, &nodes, &client.json(&["MESH", "MAP"])?)),
+        _ => ("DRAIN", drain_warning(node, &nodes, mesh_settings::replication_factor(client))),
+    };
+    if let Some(warning) = warning {
+        return Err(ClientError::Refused(warning.replace('\n', " ")));
     }
+    client.call(&["MESH", order, &node.id])?;
     Ok(Some(node.holds))
 }

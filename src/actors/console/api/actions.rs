@@ -10,9 +10,9 @@ use keyval_types::Database;
 use serde::Deserialize;
 
 use super::caller::Caller;
-use super::drop_node;
 use super::error::{ApiError, ApiResult};
 use super::mesh::json_response;
+use super::removal;
 use super::session::{Command, command};
 use crate::actors::client::admin;
 
@@ -22,6 +22,9 @@ use crate::actors::client::admin;
 pub enum Action {
     Drain {
         node: String,
+        /// Accepts the warning of the preview, like `keyval ctl drain --yes`.
+        #[serde(default)]
+        yes: bool,
     },
     CancelDrain {
         node: String,
@@ -47,7 +50,7 @@ pub enum Action {
 impl Action {
     fn command(&self) -> Command {
         match self {
-            Self::Drain { node } => command!["MESH", "DRAIN", node],
+            Self::Drain { node, .. } => command!["MESH", "DRAIN", node],
             Self::CancelDrain { node } => command!["MESH", "ABORT", node],
             Self::Drop { node, .. } => command!["MESH", "DROP", node],
             Self::StepDown { to: Some(node) } => command!["MESH", "STEPDOWN", node],
@@ -62,8 +65,9 @@ impl Action {
 pub async fn preview(caller: Caller, action: Json<Action>) -> ApiResult<HttpResponse> {
     caller.require_admin()?;
     match &*action {
-        Action::Drain { node } => run(&caller, command!["MESH", "DRAIN", node, "DRYRUN"]).await,
-        Action::Drop { .. } => Ok(HttpResponse::Ok().json(drop_node::preview(&caller, &action.command()).await?)),
+        Action::Drain { .. } | Action::Drop { .. } => {
+            Ok(HttpResponse::Ok().json(removal::preview(&caller, &action.command()).await?))
+        }
         _ => json_response(preview_locally(&caller, &action.command())?),
     }
 }
@@ -71,8 +75,8 @@ pub async fn preview(caller: Caller, action: Json<Action>) -> ApiResult<HttpResp
 pub async fn apply(caller: Caller, action: Json<Action>) -> ApiResult<HttpResponse> {
     caller.require_admin()?;
     match &*action {
-        Action::Drop { yes: false, .. } => {
-            run(&caller, drop_node::if_harmless(&caller, &action.command()).await?).await
+        Action::Drain { yes: false, .. } | Action::Drop { yes: false, .. } => {
+            run(&caller, removal::if_harmless(&caller, &action.command()).await?).await
         }
         _ => run(&caller, action.command()).await,
     }

@@ -2,11 +2,11 @@
 
 mod actions;
 mod caller;
-mod drop_node;
 mod error;
 mod history;
 mod keys;
 mod mesh;
+mod removal;
 mod search;
 mod session;
 mod values;

@@ -91,3 +91,17 @@ fn a_running_node_is_dropped_only_after_its_warning_is_accepted() {
     http.post("/api/actions/apply", &json!({ "action": "drop", "node": name, "yes": true })).json();
     until("the node is off the roster", PATIENCE, || mesh.roster_size(commander) == Some(2));
 }
+
+#[test]
+fn a_drain_down_to_one_copy_starts_only_after_its_warning_is_accepted() {
+    let mesh = start(plan(2));
+    let http = Http::of(&mesh, 0);
+    until("both nodes vote", PATIENCE, || http.get("/api/status").json()["nodes"]["voters"] == 2);
+    let action = json!({ "action": "drain", "node": "node-2" });
+    let preview = http.post("/api/actions/preview", &action).json();
+    assert!(preview["warning"].as_str().expect("a warning").contains("only one copy"), "{preview}");
+    http.post("/api/actions/apply", &action).assert_error(409, "only one copy");
+    assert_eq!(http.get("/api/nodes").json()["nodes"][1]["state"], "up");
+    http.post("/api/actions/apply", &json!({ "action": "drain", "node": "node-2", "yes": true })).json();
+    until("the node is off the roster", PATIENCE, || mesh.roster_size(0) == Some(1));
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use keyval_control::availability::Availability;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
-use keyval_messages::ownership::{Chain, MemberState, OnTotalLoss};
+use keyval_messages::ownership::{Chain, Member, MemberState, OnTotalLoss};
 use keyval_messages::status::Problem;
 use keyval_types::{NodeId, RangeId};
 
@@ -90,16 +90,24 @@ fn action(published: &Published, awaited: Awaited) -> String {
     }
 }
 
-/// Reports a roster with fewer drones than `replication.factor`.
+/// Reports a roster with fewer drones than `replication.factor`. That is serious once a node has
+/// left. Until then the mesh is still being set up, or has a single node on purpose.
 pub(super) fn too_few_drones(dictionary: &Dictionary) -> Option<Problem> {
-    let (drones, factor) = (dictionary.drones().count(), usize::from(dictionary.settings.factor));
+    let is_drained = |member: &&Member| member.drains && dictionary.replica_counts(member.node.id).held == 0;
+    let drained = dictionary.drones().filter(is_drained).count();
+    let drones = dictionary.drones().count() - drained;
+    let factor = usize::from(dictionary.settings.factor);
     let (code, what) = match drones {
         _ if drones >= factor => return None,
         0 | 1 => (
             "no-redundancy",
-            format!("there is no redundancy: every range has one replica, and {factor} are configured"),
+            format!("there is no redundancy: every range has one replica, and replication.factor is {factor}"),
         ),
-        _ => ("few-drones", format!("every range has {drones} replicas, and {factor} are configured")),
+        _ => ("few-drones", format!("every range has {drones} replicas, and replication.factor is {factor}")),
     };
-    Some(problem(false, code, what, "replicas are created as soon as another drone joins"))
+    let doing = format!(
+        "replicas are created as soon as another drone joins; `keyval ctl config set replication.factor {}` accepts fewer",
+        drones.max(1)
+    );
+    Some(problem(drained > 0 || !dictionary.gone.is_empty(), code, what, doing))
 }

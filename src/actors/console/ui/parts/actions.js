@@ -47,34 +47,13 @@ function cancelDrain({ id, name }) {
   });
 }
 
-/** The preview stays current, because the node may return or another may fail. A changed warning must be accepted again. */
 function drop({ id, name }) {
-  const [action, preview] = [{ action: "drop", node: id }, new Resource()];
-  let accepted = null;
-  const acceptance = (warning) => {
-    const onchange = ({ target }) => {
-      accepted = target.checked ? warning : null;
-      redraw();
-    };
-    const box = h("input", { type: "checkbox", key: warning, checked: accepted === warning && "", onchange });
-    return [notice("bad", withCode(warning)), h("label.check", {}, box, "Drop it anyway")];
-  };
-  const outcome = (data) => [moves(data), data.warning && acceptance(data.warning)];
-  const content = () => {
-    preview.follow(id, () => post("actions/preview", action), tick());
-    return [
-      h("p.muted", {}, "Drop a node only if it has stopped for good. It can return only as a new, empty node."),
-      h("div.preview", { "aria-live": "polite" }, loaded(preview, outcome)),
-    ];
-  };
-  const isAccepted = () => accepted !== null && accepted === preview.data.warning;
-  openDialog({
+  confirmAction({
     title: `Drop ${name}`,
+    text: "Drop a node only if it has stopped for good. It can return only as a new, empty node.",
     confirmLabel: "Drop",
     isDangerous: true,
-    content,
-    confirm: async () => (await post("actions/apply", { ...action, yes: isAccepted() })).lines.join("\n"),
-    isReady: () => preview.data !== null && !preview.error && (!preview.data.warning || isAccepted()),
+    action: { action: "drop", node: id },
   });
 }
 
@@ -115,22 +94,41 @@ function changeWeight({ id, name, weight }) {
   });
 }
 
+/**
+ * The preview of a dangerous action stays current, because a node may return or fail. Its warning must be accepted, and again if it
+ * changes.
+ */
 function confirmAction({ text, action, field, ...options }) {
   const preview = new Resource();
+  let accepted = null;
   const change = (changes) => {
     Object.assign(action, changes);
     redraw();
   };
+  const acceptance = (warning) => {
+    const onchange = ({ target }) => {
+      accepted = target.checked ? warning : null;
+      redraw();
+    };
+    const box = h("input", { type: "checkbox", key: warning, checked: accepted === warning && "", onchange });
+    return [notice("bad", withCode(warning)), h("label.check", {}, box, `${options.confirmLabel} it anyway`)];
+  };
+  const outcome = (data) => [moves(data), data.warning && acceptance(data.warning)];
   const content = () => {
-    preview.follow(JSON.stringify(action), () => post("actions/preview", action));
+    preview.follow(JSON.stringify(action), () => post("actions/preview", action), options.isDangerous ? tick() : null);
     return [
       h("p.muted", {}, text),
       field?.(change),
-      h("div.preview", { "aria-live": "polite" }, loaded(preview, moves)),
+      h("div.preview", { "aria-live": "polite" }, loaded(preview, outcome)),
     ];
   };
-  const confirm = async () => (await post("actions/apply", action)).lines.join("\n");
-  openDialog({ ...options, content, confirm, isReady: () => preview.data !== null });
+  const isAccepted = () => accepted !== null && accepted === preview.data.warning;
+  const confirm = async () => {
+    const { lines } = await post("actions/apply", isAccepted() ? { ...action, yes: true } : action);
+    return lines.join("\n");
+  };
+  const isReady = () => preview.data !== null && !preview.error && (!preview.data.warning || isAccepted());
+  openDialog({ ...options, content, confirm, isReady });
 }
 
 function moves({ lines: [summary, ...lines] }) {
