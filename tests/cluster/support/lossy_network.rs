@@ -3,14 +3,12 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::os::fd::AsFd;
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
+use super::namespace::Namespace;
 use crate::client::Client;
 use crate::mesh::{binary, until_every, wait_for_room};
 
@@ -21,13 +19,9 @@ pub const POLL: Duration = Duration::from_millis(200);
 
 /// Three namespaces with a direct link between each pair, and a node in each.
 pub struct LossyNetwork {
-    prefix: String,
+    hosts: Vec<Namespace>,
     nodes: Vec<Child>,
     folder: tempfile::TempDir,
-}
-
-fn ip(arguments: &str) -> bool {
-    Command::new("ip").args(arguments.split(' ')).status().is_ok_and(|status| status.success())
 }
 
 pub fn address(node: usize) -> String {
@@ -37,25 +31,19 @@ pub fn address(node: usize) -> String {
 impl LossyNetwork {
     /// None if namespaces cannot be created here.
     pub fn start(copies: usize, spread: &str) -> Option<Self> {
-        static CREATED: AtomicUsize = AtomicUsize::new(0);
         wait_for_room();
-        let prefix = format!("keyval-{}-{}-", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
-        let mut mesh = Self { prefix, nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
-        if !(0..NODES).all(|node| ip(&format!("netns add {}", mesh.namespace(node)))) {
-            assert!(std::env::var_os("CI").is_none(), "CI requires network namespaces");
-            let _ = writeln!(io::stderr(), "skipped: needs root and iproute2");
-            return None;
-        }
+        let hosts = (0..NODES).map(|_| Namespace::new()).collect::<Option<_>>()?;
+        let mut mesh = Self { hosts, nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
         for (one, other) in [(0, 1), (0, 2), (1, 2)] {
-            mesh.ip(one, &format!("link add to{other} type veth peer name to{one} netns {}", mesh.namespace(other)));
+            mesh.hosts[one]
+                .ip(&format!("link add to{other} type veth peer name to{one} netns {}", mesh.hosts[other].name));
             for (from, to) in [(one, other), (other, one)] {
-                mesh.ip(from, &format!("address add {}/32 dev to{to}", address(from)));
-                mesh.ip(from, &format!("link set to{to} up"));
-                mesh.ip(from, &format!("route add {} dev to{to}", address(to)));
+                mesh.hosts[from].ip(&format!("address add {}/32 dev to{to}", address(from)));
+                mesh.hosts[from].ip(&format!("link set to{to} up"));
+                mesh.hosts[from].ip(&format!("route add {} dev to{to}", address(to)));
             }
         }
         for node in 0..NODES {
-            mesh.ip(node, "link set lo up");
             mesh.nodes.push(mesh.spawn(node, copies, spread));
         }
         mesh.until("the ranges are in place", || {
@@ -67,22 +55,16 @@ impl LossyNetwork {
         Some(mesh)
     }
 
-    fn namespace(&self, node: usize) -> String {
-        format!("{}{node}", self.prefix)
-    }
-
-    fn ip(&self, node: usize, arguments: &str) {
-        assert!(ip(&format!("-n {} {arguments}", self.namespace(node))), "ip {arguments}");
-    }
-
     fn spawn(&self, node: usize, copies: usize, spread: &str) -> Child {
         let join = if node == 0 { String::new() } else { format!("{}:16234", address(0)) };
-        Command::new("ip")
-            .args(["netns", "exec", &self.namespace(node), binary(), "node"])
+        self.hosts[node]
+            .command(binary())
+            .arg("node")
             .env("KEYVAL__NODE__NAME", format!("n{node}"))
             .env("KEYVAL__NODE__DATA_DIR", self.folder.path().join(node.to_string()))
             .env("KEYVAL__PEER__ANNOUNCE", format!("{}:16234", address(node)))
             .env("KEYVAL__MESH__JOIN", join)
+            .env("KEYVAL__MESH__SECRET", "secret")
             .env("KEYVAL__MESH__RANGES", RANGES.to_string())
             .env("KEYVAL__REPLICATION__FACTOR", copies.to_string())
             .env("KEYVAL__PLACEMENT__SPREAD", spread)
@@ -92,20 +74,8 @@ impl LossyNetwork {
             .expect("ip starts")
     }
 
-    /// Runs `work` on a thread in the node's namespace.
-    fn inside<T: Send>(&self, node: usize, work: impl FnOnce() -> T + Send) -> T {
-        let namespace = File::open(format!("/run/netns/{}", self.namespace(node))).unwrap();
-        std::thread::scope(|scope| {
-            let thread = scope.spawn(|| {
-                move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
-                work()
-            });
-            thread.join().unwrap()
-        })
-    }
-
     pub fn connect(&self, node: usize) -> io::Result<Client> {
-        self.inside(node, || Client::connect("127.0.0.1:6234", Duration::from_secs(10)))
+        self.hosts[node].inside(|| Client::connect("127.0.0.1:6234", Duration::from_secs(10)))
     }
 
     pub fn view(&self, node: usize, view: &str) -> Value {
@@ -130,7 +100,7 @@ impl LossyNetwork {
     }
 
     pub fn passes_health_check(&self, node: usize) -> bool {
-        let mut console = self.inside(node, || TcpStream::connect("127.0.0.1:8234")).unwrap();
+        let mut console = self.hosts[node].inside(|| TcpStream::connect("127.0.0.1:8234")).unwrap();
         console.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
         let mut response = String::new();
         console.read_to_string(&mut response).unwrap();
@@ -141,16 +111,14 @@ impl LossyNetwork {
     pub fn cut(&self, [one, other]: [usize; 2]) {
         for (from, to) in [(one, other), (other, one)] {
             // Packets go to a hardware address that nobody has, so they vanish without an error.
-            self.ip(
-                from,
-                &format!("neighbour replace {} lladdr 02:00:00:00:00:01 dev to{to} nud permanent", address(to)),
-            );
+            self.hosts[from]
+                .ip(&format!("neighbour replace {} lladdr 02:00:00:00:00:01 dev to{to} nud permanent", address(to)));
         }
     }
 
     /// Runs a program in the node's namespace, and returns its output.
     pub fn run(&self, node: usize, program: &[&str]) -> String {
-        let output = Command::new("ip").args(["netns", "exec", &self.namespace(node)]).args(program).output().unwrap();
+        let output = self.hosts[node].command(program[0]).args(&program[1..]).output().unwrap();
         assert!(output.status.success(), "{program:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
@@ -163,7 +131,7 @@ impl LossyNetwork {
 
     pub fn heal(&self, [one, other]: [usize; 2]) {
         for (from, to) in [(one, other), (other, one)] {
-            self.ip(from, &format!("neighbour delete {} dev to{to}", address(to)));
+            self.hosts[from].ip(&format!("neighbour delete {} dev to{to}", address(to)));
         }
     }
 
@@ -183,9 +151,6 @@ impl Drop for LossyNetwork {
                     std::fs::read_to_string(self.folder.path().join(format!("{node}.log"))).unwrap_or_default()
                 );
             }
-        }
-        for node in 0..NODES {
-            ip(&format!("netns delete {}", self.namespace(node)));
         }
     }
 }

@@ -6,6 +6,7 @@ pub mod client;
 pub mod lossy_network;
 pub mod machine_stalls;
 pub mod mesh;
+pub mod namespace;
 pub mod syncs;
 pub mod values;
 pub mod webhook;
