@@ -1,4 +1,4 @@
-//! A small S3 and instance metadata service on loopback, with the failures and permissions that moto does not simulate.
+//! A small S3, STS and instance metadata service on loopback, with the failures and permissions that moto does not simulate.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -20,6 +20,8 @@ pub struct State {
     /// How many requests it has refused for their checksums.
     pub refused: usize,
     pub metadata_requests: usize,
+    /// The paths at which STS was given a web identity's token.
+    pub sts_paths: Vec<String>,
     /// The number of objects and prefixes in all its listings.
     pub listed: usize,
     /// The sum of the objects that were uploaded in one request, and how many replaced another.
@@ -135,6 +137,13 @@ impl State {
             let role =
                 r#"{"AccessKeyId":"instance","SecretAccessKey":"s","Token":"t","Expiration":"2100-01-01T00:00:00Z"}"#;
             return (200, if request.path.ends_with("/role") { role } else { "role" }.into());
+        }
+        if request.query.contains("WebIdentityToken=") {
+            self.sts_paths.push(request.path.clone());
+            let reply = "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>assumed</AccessKeyId>\
+                <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>2100-01-01T00:00:00Z</Expiration>\
+                </Credentials></AssumeRoleWithWebIdentityResult></Response>";
+            return (200, reply.into());
         }
         self.authorization = request.headers.get("authorization").cloned().unwrap_or_default();
         if self.unavailable > 0 {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use self::mock::{Mock, Stage};
 use crate::mesh::{Mesh, Plan, binary, until};
+use crate::support::namespace::Namespace;
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT"];
@@ -126,6 +127,46 @@ fn credentials_and_region_come_from_the_profile() {
     assert_eq!(setup.back_up("b", &[("AWS_PROFILE", "vault")]), Ok(()));
     setup.assert_signed_with("Credential=printed/");
     assert_eq!(setup.mock.state().metadata_requests, 0);
+}
+
+/// Runs in a network namespace, so that a token which misses the mock can go nowhere.
+#[test]
+fn a_web_identity_token_goes_only_to_an_endpoint_that_the_user_named() {
+    let Some(host) = Namespace::new() else { return };
+    host.inside(|| {
+        let setup = Setup::new();
+        let url = setup.mock.url.as_str();
+        let [token, config] = ["token", "config"].map(|name| setup.mesh.folder().join(name).display().to_string());
+        fs::write(&token, "dummy").expect("written");
+        let role = format!("role_arn = dummy\nweb_identity_token_file = {token}");
+        let profiles = format!(
+            "[profile shared]\n{role}\nendpoint_url = {url}\n[profile own]\n{role}\nendpoint_url = {url}\nservices = own\n\
+             [services own]\nsts =\n  endpoint_url = {url}/of-profile\n"
+        );
+        fs::write(&config, profiles).expect("written");
+        let identity = [("AWS_WEB_IDENTITY_TOKEN_FILE", token.as_str()), ("AWS_ROLE_ARN", "dummy")];
+        let own_variable = format!("{url}/of-variable");
+        let no_shared_variable = ("AWS_ENDPOINT_URL", "");
+        let cases: [(&[(&str, &str)], &str); 5] = [
+            (&identity, "/"),
+            (&[identity[0], identity[1], ("AWS_ENDPOINT_URL_STS", &own_variable)], "/of-variable"),
+            (&[("AWS_PROFILE", "shared"), no_shared_variable], "/"),
+            (&[("AWS_PROFILE", "own"), no_shared_variable], "/of-profile"),
+            (&[("AWS_PROFILE", "own")], "/"),
+        ];
+        let back_up = |name: &str, variables: &[(&str, &str)]| {
+            setup.back_up(name, &[variables, &[("AWS_CONFIG_FILE", &config), ("AWS_MAX_ATTEMPTS", "1")]].concat())
+        };
+        for (index, (variables, path)) in cases.into_iter().enumerate() {
+            assert_eq!(back_up(&index.to_string(), variables), Ok(()), "{variables:?}");
+            setup.assert_signed_with("Credential=assumed/");
+            let mut paths = std::mem::take(&mut setup.mock.state().sts_paths);
+            paths.dedup();
+            assert_eq!(paths, [path], "{variables:?}");
+        }
+        let only_s3 = [identity[0], identity[1], no_shared_variable, ("AWS_ENDPOINT_URL_S3", url)];
+        assert_fails(back_up("last", &only_s3), "set AWS_ENDPOINT_URL_STS");
+    });
 }
 
 #[test]

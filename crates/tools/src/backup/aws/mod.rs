@@ -12,6 +12,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::{BackoffConfig, Certificate, ClientOptions, RetryConfig};
 
 use self::process::CredentialProcess;
@@ -74,17 +75,19 @@ impl Config {
             }
         }
         builder = or_else(builder, Key::Region, profile.get("region"));
+        // An endpoint that names no service applies to all, so also to STS.
+        let shared_endpoint = builder.get_config_value(&Key::Endpoint);
+        let sts_endpoint =
+            shared_endpoint.as_deref().or(profile.get("sts.endpoint_url")).or(profile.get("endpoint_url"));
+        builder = or_else(builder, Key::StsEndpoint, sts_endpoint);
         builder = or_else(builder, Key::Endpoint, profile.get("s3.endpoint_url").or(profile.get("endpoint_url")));
         let metadata =
             variables.get("AWS_EC2_METADATA_SERVICE_ENDPOINT").or(profile.get("ec2_metadata_service_endpoint"));
         builder = or_else(builder, Key::MetadataEndpoint, metadata.map(|url| url.trim_end_matches('/')));
-        if let Some(endpoint) = endpoint(&builder) {
-            if !endpoint.contains("://") {
-                return Err(format!("the endpoint {endpoint:?} must start with https:// or http://"));
-            }
-            if endpoint.starts_with("http:") {
-                builder = builder.with_allow_http(true);
-            }
+        if let Some(endpoint) = endpoint(&builder)
+            && is_plain_http(&endpoint)?
+        {
+            builder = builder.with_allow_http(true);
         }
         let is_signed = variables.flag("AWS_SKIP_SIGNATURE") != Some(true);
         if is_signed {
@@ -106,6 +109,13 @@ fn or_else(builder: AmazonS3Builder, key: Key, value: Option<&str>) -> AmazonS3B
 
 fn endpoint(builder: &AmazonS3Builder) -> Option<String> {
     builder.get_config_value(&Key::S3Endpoint).or_else(|| builder.get_config_value(&Key::Endpoint))
+}
+
+fn is_plain_http(endpoint: &str) -> Result<bool, String> {
+    if !endpoint.contains("://") {
+        return Err(format!("the endpoint {endpoint:?} must start with https:// or http://"));
+    }
+    Ok(endpoint.starts_with("http:"))
 }
 
 fn client_options(variables: &Variables, profile: &Profile) -> Result<ClientOptions, String> {
@@ -141,8 +151,11 @@ fn with_credentials(
     if has(Key::AccessKeyId) != has(Key::SecretAccessKey) {
         return Err("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".into());
     }
-    if has(Key::AccessKeyId) || has(Key::WebIdentityTokenFile) && has(Key::RoleArn) {
+    if has(Key::AccessKeyId) {
         return Ok(builder);
+    }
+    if has(Key::WebIdentityTokenFile) && has(Key::RoleArn) {
+        return with_web_identity(builder);
     }
     if let Some(builder) = with_profile_credentials(builder.clone(), profile)? {
         return Ok(builder);
@@ -172,7 +185,7 @@ fn with_profile_credentials(builder: AmazonS3Builder, profile: &Profile) -> Resu
     }
     if let (Some(role), Some(file)) = (profile.get("role_arn"), profile.get("web_identity_token_file")) {
         let builder = builder.with_config(Key::RoleArn, role).with_config(Key::WebIdentityTokenFile, file);
-        return Ok(Some(or_else(builder, Key::RoleSessionName, profile.get("role_session_name"))));
+        return with_web_identity(or_else(builder, Key::RoleSessionName, profile.get("role_session_name"))).map(Some);
     }
     let unsupported = ["role_arn", "sso_session", "sso_start_url", "login_session"];
     if let Some(property) = unsupported.into_iter().find(|property| profile.get(property).is_some()) {
@@ -189,6 +202,28 @@ fn with_profile_credentials(builder: AmazonS3Builder, profile: &Profile) -> Resu
         (None, None, Some(command)) => Ok(Some(builder.with_credentials(Arc::new(CredentialProcess::new(command))))),
         (None, None, None) => Ok(None),
         _ => Err(format!("the profile {name:?} needs both aws_access_key_id and aws_secret_access_key")),
+    }
+}
+
+/// Checks where the web identity's token goes. Without an endpoint for STS, `object_store` sends it to Amazon.
+fn with_web_identity(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
+    match builder.get_config_value(&Key::StsEndpoint) {
+        Some(url) if is_plain_http(&url)? => Ok(builder.with_http_connector(AllowHttp)),
+        None if endpoint(&builder).is_some_and(|url| !is_aws(&url)) => Err(
+            "the store is outside AWS, so set AWS_ENDPOINT_URL_STS to the service that gets the web identity's token"
+                .into(),
+        ),
+        _ => Ok(builder),
+    }
+}
+
+/// Reaches an STS endpoint that the user has given as `http://`, which `object_store` refuses whatever its options say.
+#[derive(Debug)]
+struct AllowHttp;
+
+impl HttpConnector for AllowHttp {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        ReqwestConnector::default().connect(&options.clone().with_allow_http(true))
     }
 }
 
