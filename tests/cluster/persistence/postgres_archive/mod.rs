@@ -1,5 +1,6 @@
 //! The PostgreSQL archive with awkward keys, restrictive servers and failovers. Each test has a server of its own.
 
+mod remote;
 mod restore;
 mod upgrade;
 

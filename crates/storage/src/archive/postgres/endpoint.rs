@@ -10,7 +10,6 @@ use tokio::time::timeout;
 use tokio_postgres::Client;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode as Encryption};
 use tokio_postgres::tls::MakeTlsConnect;
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::connection::{Connection, Executor, Session};
 use super::error::{Fault, describe};
@@ -21,17 +20,20 @@ use super::url::{self, Host, Options, SslMode, Target};
 /// The default of `connect_timeout`. It applies to each address, and includes the login.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+const VERIFIED_BY_DEFAULT: &str = "without sslmode, a server beyond loopback must offer TLS with a trusted certificate for \
+    its name; add sslrootcert=FILE to the URL for a private CA, or sslmode=prefer if the network may see the password and the data";
+
 /// Where a database is, and how to log in.
 pub struct Endpoint {
     options: Options,
-    tls: MakeRustlsConnect,
 }
 
 impl Endpoint {
-    /// Parses the string and reads the certificates that it names, without connecting.
+    /// Parses the string and checks the certificates that it names, without connecting.
     pub fn new(url: &str) -> Result<Self, String> {
         let options = url::parse(url, env::var_os("PGPASSWORD").map(OsStringExt::into_vec))?;
-        Ok(Self { tls: tls::connector(&options.tls)?, options })
+        tls::connector(&options.tls, options.tls.mode.unwrap_or(SslMode::Prefer))?;
+        Ok(Self { options })
     }
 
     pub fn place(&self) -> &str {
@@ -92,7 +94,13 @@ impl Endpoint {
 
     /// Connects and logs in. With `sslmode` `allow` or `prefer`, a rejected attempt is repeated with TLS switched on or off.
     async fn log_in(&self, host: &Host, address: &Address) -> Result<Session, String> {
-        let attempts: &[Encryption] = match self.options.tls.mode {
+        let is_verified_by_default = self.options.tls.mode.is_none() && !address.is_local();
+        let default = if is_verified_by_default { SslMode::VerifyFull } else { SslMode::Prefer };
+        let mode = self.options.tls.mode.unwrap_or(default);
+        let explain =
+            |reason: String| if is_verified_by_default { format!("{reason} ({VERIFIED_BY_DEFAULT})") } else { reason };
+        let mut connector = tls::connector(&self.options.tls, mode).map_err(explain)?;
+        let attempts: &[Encryption] = match mode {
             _ if host.is_unix() => &[Encryption::Disable],
             SslMode::Disable => &[Encryption::Disable],
             SslMode::Allow => &[Encryption::Disable, Encryption::Prefer],
@@ -103,10 +111,11 @@ impl Endpoint {
         for encryption in attempts {
             let socket = Socket::connect(address, &config).await.map_err(|error| format!("cannot connect: {error}"))?;
             let traffic = socket.traffic.clone();
-            let Ok(tls) = MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls.clone(), &host.name);
+            let Ok(tls) = MakeTlsConnect::<Socket>::make_tls_connect(&mut connector, &host.name);
             match config.ssl_mode(*encryption).connect_raw(socket, tls).await {
                 Ok((client, io)) => return Ok(Session { client, traffic, task: tokio::spawn(io) }),
-                Err(error) => reasons.push(describe(&error)),
+                Err(error) if error.as_db_error().is_some() => reasons.push(describe(&error)),
+                Err(error) => reasons.push(explain(describe(&error))),
             }
         }
         reasons.dedup();

@@ -20,6 +20,16 @@ pub enum Address {
     Unix(PathBuf),
 }
 
+impl Address {
+    /// Whether traffic to this address stays on this host.
+    pub fn is_local(&self) -> bool {
+        match self {
+            Self::Tcp(address) => address.ip().to_canonical().is_loopback(),
+            Self::Unix(_) => true,
+        }
+    }
+}
+
 pub async fn resolve(host: &Host) -> io::Result<Vec<Address>> {
     Ok(match host.address {
         Some(address) => vec![Address::Tcp((address, host.port).into())],

@@ -14,23 +14,23 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::url::{SslMode, TlsOptions};
 
-pub fn connector(options: &TlsOptions) -> Result<MakeRustlsConnect, String> {
+pub fn connector(options: &TlsOptions, mode: SslMode) -> Result<MakeRustlsConnect, String> {
     #[allow(deprecated, reason = "ring has no post-quantum algorithms, but aws-lc-rs takes minutes to build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let trusted = match (options.mode, &options.root_file) {
+    let trusted = match (mode, &options.root_file) {
         (SslMode::Disable, _) | (SslMode::Allow | SslMode::Prefer, None) => None,
         (_, Some(file)) => Some(read_certificates("sslrootcert", file)?),
         (_, None) => Some(system_certificates()?),
     };
     let verifier = Verifier {
         trust: trusted.map(Trust::new),
-        checks_name: options.mode == SslMode::VerifyFull,
+        checks_name: mode == SslMode::VerifyFull,
         algorithms: provider.signature_verification_algorithms,
     };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.expect("ring supports the default versions").dangerous();
     let builder = builder.with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match options.identity.as_ref().filter(|_| options.mode != SslMode::Disable) {
+    let mut config = match options.identity.as_ref().filter(|_| mode != SslMode::Disable) {
         Some((certificate, key)) => {
             let describe = |error: &dyn std::error::Error| format!("sslkey {}: {error}", key.display());
             let key = PrivateKeyDer::from_pem_file(key).map_err(|error| describe(&error))?;

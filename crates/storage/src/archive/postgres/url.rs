@@ -50,7 +50,8 @@ impl Host {
 }
 
 pub struct TlsOptions {
-    pub mode: SslMode,
+    /// `None` if the string has no `sslmode`. The mode then depends on the server's address.
+    pub mode: Option<SslMode>,
     /// `sslrootcert`, unless it is `system`.
     pub root_file: Option<PathBuf>,
     /// `sslcert` and `sslkey`.
@@ -224,11 +225,11 @@ impl Parameters {
         ];
         let (mode, root) = (self.take_choice("sslmode", &modes)?, self.take("sslrootcert")?);
         let (mode, root_file) = match (mode, root.as_deref()) {
-            (None | Some(SslMode::VerifyFull), Some("system")) => (SslMode::VerifyFull, None),
+            (None | Some(SslMode::VerifyFull), Some("system")) => (Some(SslMode::VerifyFull), None),
             (_, Some("system")) => return Err("sslrootcert=system needs sslmode=verify-full".into()),
             // Without a root file the public CAs are trusted. Anyone can get a certificate from those, so check the host name too.
-            (Some(SslMode::VerifyCa), None) => (SslMode::VerifyFull, None),
-            (mode, file) => (mode.unwrap_or(SslMode::Prefer), file.map(PathBuf::from)),
+            (Some(SslMode::VerifyCa), None) => (Some(SslMode::VerifyFull), None),
+            (mode, file) => (mode, file.map(PathBuf::from)),
         };
         let identity = match (self.take("sslcert")?, self.take("sslkey")?) {
             (Some(certificate), Some(key)) => Some((certificate.into(), key.into())),
