@@ -192,6 +192,10 @@ pub enum PeerRefusal {
         /// The dictionary version of the refusing side.
         version: Version,
     },
+    /// The peer has proved nothing, and `client.protected` does not admit its address.
+    Protected,
+    /// The peer has proved nothing, and the mesh's users deny a client without a login full access.
+    SecretRequired,
 }
 
 impl PeerRefusal {
@@ -215,6 +219,8 @@ impl PeerRefusal {
             Self::BadSecret => "BadSecret",
             Self::Malformed(_) => "Malformed",
             Self::Unexpected => "Unexpected",
+            Self::Protected => "Protected",
+            Self::SecretRequired => "SecretRequired",
         }
     }
 }
@@ -261,6 +267,14 @@ impl fmt::Display for PeerRefusal {
             ),
             Self::Malformed(what) => write!(f, "{code}: {what}"),
             Self::Unexpected => write!(f, "{code}: no other message is accepted before the handshake has succeeded"),
+            Self::Protected => write!(
+                f,
+                "{code}: a node without a secret or a password accepts a new peer only at the addresses that client.protected admits, by default on loopback; set the same mesh.secret or client.password on every node, or on a trusted network client.protected = \"private\""
+            ),
+            Self::SecretRequired => write!(
+                f,
+                "{code}: the mesh's default user has a password or is restricted, so a new node must authenticate; set the same mesh.secret or client.password on every node"
+            ),
         }
     }
 }

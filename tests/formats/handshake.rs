@@ -19,7 +19,7 @@ fn known(node: NodeId, incarnation: Incarnation, versions: (u16, u16)) -> LocalS
         incarnation,
         secret: b"secret".to_vec(),
         keys: Vec::new(),
-        requires_key: false,
+        keyless_refusal: None,
         version: VERSION,
         roster: None,
         gone: BTreeSet::new(),
@@ -64,6 +64,8 @@ fn handshakes_keep_their_bytes() {
         Malformed("why".into()),
         Unexpected,
         Expired { version: VERSION },
+        Protected,
+        SecretRequired,
     );
     let answers = variants!(HandshakeReply as Answer:
         Challenge { version: 3, mesh: None, node: A, incarnation: LIFE, nonce: [1; 16], proof: [2; 32] },

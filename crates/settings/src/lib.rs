@@ -26,6 +26,7 @@ mod keys;
 mod load;
 mod log_level;
 mod memory;
+mod protected;
 mod redis_conf;
 mod replica_port;
 mod secret_files;
@@ -58,6 +59,7 @@ pub use keys::{check_value, normalize};
 pub use keyval_client::{read_optional_secret, read_secret};
 pub use load::{Sources, load_with_log_format, load_with_warnings};
 pub use memory::Buffers;
+pub use protected::ProtectedMode;
 pub use sections::{
     AclSettings, ArchiveMode, ArchiveSettings, ChaosSettings, ClientSettings, DatabaseSettings, ElectionSettings,
     LogFormat, LogSettings, MembershipSettings, MemorySettings, NodeSettings, OnTerm, PlacementSettings, PortSettings,

@@ -71,7 +71,7 @@ pub struct ClientSettings {
     pub park: Duration,
     pub password: Secret,
     pub password_file: Option<PathBuf>,
-    pub protected: bool,
+    pub protected: crate::ProtectedMode,
     pub max_clients: usize,
     /// In bytes.
     pub output_limit: usize,
@@ -305,7 +305,7 @@ impl Default for ClientSettings {
             park: Duration::from_millis(1500),
             password: Secret::default(),
             password_file: None,
-            protected: true,
+            protected: crate::ProtectedMode::Loopback,
             max_clients: 10_000,
             output_limit: 1 << 30,
             query_limit: 1 << 30,

@@ -9,8 +9,8 @@ use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::{CompressionMode, Eviction};
 
 use super::{
-    ArchiveMode, Discovery, LogFormat, MultiKey, OnTerm, Ordering, ReportScope, Secret, TlsMode, WebhookFormat,
-    WorkerThreshold, units,
+    ArchiveMode, Discovery, LogFormat, MultiKey, OnTerm, Ordering, ProtectedMode, ReportScope, Secret, TlsMode,
+    WebhookFormat, WorkerThreshold, units,
 };
 
 /// The default port for addresses in `mesh.join`.
@@ -271,6 +271,25 @@ impl Text for CompressionMode {
 
     fn show(&self) -> String {
         self.name().into()
+    }
+}
+
+impl Text for ProtectedMode {
+    fn read(text: &str) -> Result<Self, String> {
+        match bool::read(text) {
+            Ok(true) => Ok(Self::Loopback),
+            Ok(false) => Ok(Self::Off),
+            Err(_) if is_same_name(text, "private") => Ok(Self::Private),
+            Err(_) => Err("expected true, false or \"private\"".into()),
+        }
+    }
+
+    fn show(&self) -> String {
+        match self {
+            Self::Loopback => "true".into(),
+            Self::Private => "private".into(),
+            Self::Off => "false".into(),
+        }
     }
 }
 

@@ -220,6 +220,9 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const SLOW_DISKS: Self = Self(13);
 
+    /// Part of level 14: a handshake may be refused with `Protected` or `SecretRequired`.
+    pub const PROTECTED_PEERS: Self = Self::HOSTS;
+
     /// Records each node's host in the dictionary, as a failure domain below the zone.
     pub const HOSTS: Self = Self(14);
 

@@ -358,8 +358,7 @@ fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
 
 /// Whether protected mode refuses a client at this address.
 pub fn is_protected_from(node: &Node, from: SocketAddr) -> bool {
-    let is_local = from.ip().to_canonical().is_loopback();
-    node.settings.client.protected && !is_local && !node.known_users().require_login(node.password())
+    !node.settings.client.protected.admits(from.ip()) && !node.known_users().require_login(node.password())
 }
 
 async fn reject(mut stream: Stream, refusal: Reply) {

@@ -1,5 +1,6 @@
 //! HTTP Basic authentication. Once any password is set, every path needs a user, except `/health` and `/metrics`.
-//! `acl.protect_monitoring` extends the rule to these two.
+//! `acl.protect_monitoring` extends the rule to these two. With `client.protected = "private"` and
+//! no password, other addresses get no path at all.
 
 use actix_rt::time::sleep;
 use actix_web::body::BoxBody;
@@ -12,8 +13,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use keyval_acl::PasswordHash;
+use keyval_settings::ProtectedMode;
 
-use super::api::Backend;
+use super::api::{Backend, Connection};
+use crate::actors::client::gateway::is_protected_from;
 use crate::actors::state::node::Node;
 use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
 
@@ -27,6 +30,11 @@ pub struct Credentials {
 /// The middleware that refuses a request without the login that it needs.
 pub async fn require(request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
     let node = request.app_data::<Data<Backend>>().expect("the app has a backend").node.clone();
+    let from = request.conn_data::<Connection>().expect("the server describes each connection").from;
+    if node.settings.client.protected == ProtectedMode::Private && is_protected_from(&node, from) {
+        let why = "DENIED without client.password, client.protected admits only loopback and private addresses\n";
+        return Ok(request.into_response(HttpResponse::Forbidden().body(why)));
+    }
     let is_public = matches!(request.path(), "/health" | "/metrics") && !node.settings.acl.protect_monitoring;
     if is_public || !needs_login(&node) {
         return next.call(request).await;

@@ -12,12 +12,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_rt::time::sleep;
+use actix_rt::time::{sleep, timeout};
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::MeshId;
 use keyval_wire::handshake::Side;
 
-use crate::actors::peer::handshake::{ConnectError, connect_to_address, resolve};
+use crate::actors::peer::handshake::{ConnectError, Target, connect_to_address, resolve};
 use crate::actors::state::node::Node;
 
 /// The bounds of the backoff between probes while members are unreachable.
@@ -32,6 +32,8 @@ pub async fn run(node: Arc<Node>, mesh: MeshId) {
     if node.settings.mesh.join.is_empty() {
         return;
     }
+    // Members refuse a new node's probe until it has the mesh's key, which comes with the dictionary.
+    let _ = timeout(MIN_INTERVAL, node.wait_until(|node| node.published().is_some())).await;
     probe_all(&node, mesh).await;
     let mut interval = MIN_INTERVAL;
     loop {
@@ -67,7 +69,7 @@ async fn probe_all(node: &Arc<Node>, mesh: MeshId) {
 
 /// Returns the mesh at `target` if it is not this node's.
 async fn probe(node: &Arc<Node>, target: SocketAddr) -> Option<MeshId> {
-    match connect_to_address(node, target, None, Lane::Control).await {
+    match connect_to_address(node, Target::Configured(target), None, Lane::Control).await {
         Ok(established) => node.connections.record_address(established.peer.node, target),
         Err(ConnectError::Refused(refused)) if refused.by == Side::Theirs => {
             match refused.why {

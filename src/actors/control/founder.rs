@@ -78,8 +78,6 @@ async fn probe(node: &Arc<Node>, target: SocketAddr, own_targets: &[SocketAddr])
         return Probed::ThisNode;
     }
     match identify(node, target).await {
-        // Release 0.1.0 cannot prove a password, and its word is not enough to give up data for.
-        Ok(peer) if node.has_password_key() && !peer.shares_key => Probed::Nothing,
         Ok(peer) => peer.mesh.map_or(Probed::Nothing, Probed::MemberOf),
         Err(error) if error.refusal_by_peer() == Some(&PeerRefusal::WrongNode { mine: node.me.id }) => Probed::ThisNode,
         Err(error) => {

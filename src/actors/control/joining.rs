@@ -3,7 +3,6 @@
 //! A name may resolve to several addresses, and each is tried. If the node reaches itself, that counts as a node
 //! without a mesh.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +14,10 @@ use keyval_messages::joining::{JoinAnswer, JoinMessage};
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::MeshId;
 use keyval_wire::frame::{self, Frames};
+use keyval_wire::handshake::{Refused, Side};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::actors::peer::handshake::{ConnectError, Established, connect_to_address, resolve};
+use crate::actors::peer::handshake::{ConnectError, Established, Target, connect_to_address, resolve};
 use crate::actors::runtime::machine_actor::{Driver, MachineActor};
 use crate::actors::runtime::macros::{machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::deliver;
@@ -93,7 +93,9 @@ async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
             return deliver(&joining, Input::Answered { address, answer: Err(error.to_string()) });
         }
     };
+    let is_configured = node.settings.mesh.join.contains(&address);
     for target in targets {
+        let target = if is_configured { Target::Configured(target) } else { Target::Announced(target) };
         let (node, address, joining) = (node.clone(), address.clone(), joining.clone());
         actix_rt::spawn(async move {
             let answer = match timeout(JOIN_TIMEOUT, ask(&node, target)).await {
@@ -103,7 +105,7 @@ async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
                 {
                     Ok(JoinAnswer::NoMesh)
                 }
-                // A wrong secret, an incompatible version or a removal would be the same at any other address, so give up.
+                // A wrong or missing secret, an incompatible version or a removal would be the same at any other address, so give up.
                 Ok(Err(error)) if is_final(&error) => {
                     // Handle "removed" here too: a node can be admitted and later removed without ever having recorded its mesh.
                     if let Some(refusal) = error.refusal_by_peer() {
@@ -120,16 +122,16 @@ async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
 }
 
 fn is_final(error: &ConnectError) -> bool {
-    error.refusal_by_peer().is_some_and(|refusal| {
-        refusal.removed_as_of().is_some() || matches!(refusal, PeerRefusal::BadSecret | PeerRefusal::BadVersion { .. })
-    })
+    let ConnectError::Refused(Refused { by, why }) = error else { return false };
+    match why {
+        PeerRefusal::Protected | PeerRefusal::SecretRequired => true,
+        PeerRefusal::BadSecret | PeerRefusal::BadVersion { .. } => *by == Side::Theirs,
+        _ => *by == Side::Theirs && why.removed_as_of().is_some(),
+    }
 }
 
-async fn ask(node: &Arc<Node>, target: SocketAddr) -> Result<JoinAnswer, ConnectError> {
+async fn ask(node: &Arc<Node>, target: Target) -> Result<JoinAnswer, ConnectError> {
     let Established { peer, mut stream, mut input, .. } = connect_to_address(node, target, None, Lane::Control).await?;
-    if node.lacks_password(&peer) {
-        return Err(std::io::Error::other("that node does not have this node's client.password").into());
-    }
     if peer.mesh.is_some() && peer.mesh == Marker::Abandoned.read(node) {
         let file = Marker::Abandoned.file_name();
         let reason = format!("that node is in the mesh that this node gave up (see {file} in the data directory)");

@@ -59,8 +59,6 @@ pub enum CloseReason {
     /// The peer has restarted, was removed or has a new address.
     #[error("the peer has restarted, moved or left")]
     Superseded,
-    #[error("the peer has proved no key, which the mesh now requires")]
-    NoKey,
     #[error("the peer has proved only a mesh secret that this node no longer accepts")]
     SecretRemoved,
     /// The peer answers a new connection, but nothing arrives on the old ones.

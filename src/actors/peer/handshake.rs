@@ -4,7 +4,7 @@
 //! before it closes the connection.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use keyval_types::NodeId;
 use keyval_wire::frame;
 use keyval_wire::handshake::{Called, Caller, LocalState, Peer, Refused, Side, TIME_LIMIT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::lookup_host;
+use tokio::net::{TcpSocket, lookup_host};
 
 use crate::actors::state::node::Node;
 use crate::actors::state::secrets::Authentication;
@@ -73,6 +73,16 @@ impl Established {
     }
 }
 
+/// An address to dial, by where this node has it from.
+#[derive(Clone, Copy, Debug)]
+pub enum Target {
+    /// From `mesh.join`. It is dialled as a client would dial it, and so is admitted as a client would be.
+    Configured(SocketAddr),
+    /// From the mesh. Nodes announce their host's outside address, at which protected mode would refuse
+    /// even a new member of the same host. So one of this host is dialled from loopback.
+    Announced(SocketAddr),
+}
+
 /// Resolves `host:port` to sorted, distinct addresses.
 pub async fn resolve(address: &str) -> Result<Vec<SocketAddr>, ConnectError> {
     let found = timeout(CONNECT_TIMEOUT * 2, lookup_host(address))
@@ -93,7 +103,7 @@ pub async fn connect(
 ) -> Result<Established, ConnectError> {
     let mut last_error = ConnectError::NoAddress;
     for address in addresses {
-        match connect_to_address(node, *address, Some(to), lane).await {
+        match connect_to_address(node, Target::Announced(*address), Some(to), lane).await {
             Ok(established) => return Ok(established),
             Err(error) => last_error = error,
         }
@@ -104,65 +114,78 @@ pub async fn connect(
 /// Connects to one address. With `to` set, only that node is accepted.
 pub async fn connect_to_address(
     node: &Arc<Node>,
-    address: SocketAddr,
+    target: Target,
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
-    let stream = open_stream(node, address).await?;
-    initiate_in_time(node, stream, |known| known, to, lane).await
+    open(node, target, |known| known, to, lane).await
 }
 
 /// Authenticates the node at `address`, whichever mesh it belongs to, by connecting as a node without a mesh.
 pub async fn identify(node: &Arc<Node>, address: SocketAddr) -> Result<Peer, ConnectError> {
-    let stream = open_stream(node, address).await?;
     // Offer every protocol version of this build, because the other mesh may use one that this node's mesh no longer allows.
     let without_mesh = |known: LocalState| LocalState { mesh: None, versions: node.environment.versions(), ..known };
-    Ok(initiate_in_time(node, stream, without_mesh, None, Lane::Control).await?.peer)
+    Ok(open(node, Target::Configured(address), without_mesh, None, Lane::Control).await?.peer)
 }
 
-async fn open_stream(node: &Arc<Node>, address: SocketAddr) -> Result<Stream, ConnectError> {
-    let mut stream = dial(node, address).await?;
-    if let Some(tls) = &node.tls {
-        let secured = timeout(TIME_LIMIT, tls.connect(stream, node.me.id)).await;
-        stream = match secured.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?? {
-            Some(secured) => secured,
-            None => dial(node, address).await?,
-        };
-    }
-    Ok(stream)
-}
-
-async fn initiate_in_time(
+async fn open(
     node: &Arc<Node>,
-    stream: Stream,
+    target: Target,
     adjust: impl Fn(LocalState) -> LocalState,
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
-    timeout(TIME_LIMIT, initiate(node, stream, adjust, to, lane))
+    let (mut stream, address) = dial(node, target).await?;
+    if let Some(tls) = &node.tls {
+        let secured = timeout(TIME_LIMIT, tls.connect(stream, node.me.id)).await;
+        stream = match secured.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?? {
+            Some(secured) => secured,
+            None => dial(node, target).await?.0,
+        };
+    }
+    let known_under = |secret: &Secret| adjust(node.known_under(secret, address));
+    timeout(TIME_LIMIT, initiate(node, stream, known_under, to, lane))
         .await
         .map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
 }
 
-async fn dial(node: &Node, address: SocketAddr) -> Result<Stream, ConnectError> {
-    let stream = timeout(CONNECT_TIMEOUT, node.environment.connect(address))
-        .await
-        .map_err(|_| ConnectError::Timeout(CONNECT_TIMEOUT))??;
+/// Returns the connection, and the address by which protected mode judges the peer.
+async fn dial(node: &Node, target: Target) -> Result<(Stream, IpAddr), ConnectError> {
+    let connecting = async {
+        let (Target::Configured(address) | Target::Announced(address)) = target;
+        let stream = node.environment.connect(address).await?;
+        let needs_loopback = matches!(target, Target::Announced(_))
+            && !node.settings.mesh.secret.is_set()
+            && node.keyless_refusal(address.ip()) == Some(PeerRefusal::Protected)
+            && stream.local_addr()?.ip() == address.ip();
+        if needs_loopback { dial_from_loopback(address).await } else { Ok((stream, address.ip())) }
+    };
+    let connected = timeout(CONNECT_TIMEOUT, connecting).await;
+    let (stream, address) = connected.map_err(|_| ConnectError::Timeout(CONNECT_TIMEOUT))??;
     stream.tune_peer(node.peer_ack_timeout())?;
-    Ok(stream)
+    Ok((stream, address))
+}
+
+async fn dial_from_loopback(address: SocketAddr) -> io::Result<(Stream, IpAddr)> {
+    let (socket, loopback) = match address {
+        SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::from(Ipv4Addr::LOCALHOST)),
+        SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::from(Ipv6Addr::LOCALHOST)),
+    };
+    socket.bind((loopback, 0).into())?;
+    Ok((Stream::Socket(socket.connect(address).await?), loopback))
 }
 
 async fn initiate(
     node: &Arc<Node>,
     mut stream: Stream,
-    adjust: impl Fn(LocalState) -> LocalState,
+    known_under: impl Fn(&Secret) -> LocalState,
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
     let mut output = BytesMut::new();
     let mut input = BytesMut::with_capacity(512);
     let secrets: Vec<Secret> = node.secrets.accepted();
-    let accepted: Vec<LocalState> = secrets.iter().map(|secret| adjust(node.known_under(secret))).collect();
+    let accepted: Vec<LocalState> = secrets.iter().map(known_under).collect();
     let mut caller = Caller::new(&accepted[0], to, lane, node.environment.random(), &mut output);
     loop {
         stream.write_all_buf(&mut output).await?;
@@ -171,7 +194,6 @@ async fn initiate(
         }
         let result = caller.receive_any(&accepted, &mut input, &mut output);
         if let Some(peer) = result? {
-            node.note_key_demand(&peer);
             stream.write_all_buf(&mut output).await?;
             let (binding, index) = caller.binding().expect("the handshake has succeeded");
             let authentication = Authentication { binding, secret: secrets[index].clone() };
@@ -181,9 +203,9 @@ async fn initiate(
 }
 
 /// Runs the handshake on an inbound connection.
-pub async fn accept(node: &Arc<Node>, stream: Stream) -> Result<Established, ConnectError> {
+pub async fn accept(node: &Arc<Node>, stream: Stream, from: IpAddr) -> Result<Established, ConnectError> {
     stream.tune_peer(node.peer_ack_timeout())?;
-    timeout(TIME_LIMIT, respond(node, stream)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
+    timeout(TIME_LIMIT, respond(node, stream, from)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
 }
 
 /// The reply to a caller without TLS, in a form that every release can log.
@@ -195,7 +217,7 @@ fn tls_required() -> BytesMut {
     output
 }
 
-async fn respond(node: &Arc<Node>, mut stream: Stream) -> Result<Established, ConnectError> {
+async fn respond(node: &Arc<Node>, mut stream: Stream, from: IpAddr) -> Result<Established, ConnectError> {
     if let Some(tls) = &node.tls {
         stream = tls.accept(stream, Port::Peer, &tls_required()).await?;
     }
@@ -203,7 +225,7 @@ async fn respond(node: &Arc<Node>, mut stream: Stream) -> Result<Established, Co
     let mut input = BytesMut::with_capacity(512);
     // Read the node's state once, because both sides' authentication proofs sign the state at the start of the handshake.
     let secret = node.secrets.current();
-    let known = node.known_under(&secret);
+    let known = node.known_under(&secret, from);
     let mut called = Called::new(node.environment.random());
     loop {
         if stream.read_buf(&mut input).await? == 0 {

@@ -285,7 +285,6 @@ impl LinkTask {
             result = connection.run(&self.dispatcher) => result,
             () = self.address.changed_from(&self.dialled) => (CloseReason::Superseded, Vec::new()),
             () = superseded => (CloseReason::Superseded, Vec::new()),
-            () = self.node.key_overdue(peer.shares_key) => (CloseReason::NoKey, Vec::new()),
             () = self.node.secrets.revoked(peer.node, authentication) => (CloseReason::SecretRemoved, Vec::new()),
             () = self.forgotten() => (CloseReason::Forgotten, Vec::new()),
             () = self.idle() => (CloseReason::Idle, Vec::new()),

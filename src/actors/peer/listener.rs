@@ -13,6 +13,7 @@ use actix_rt::time::timeout;
 use bytes::BytesMut;
 use keyval_messages::joining::{JoinAnswer, JoinMessage};
 use keyval_messages::node::DataLink;
+use keyval_messages::ownership::NodeDescriptor;
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_store::store;
 use keyval_types::NodeId;
@@ -70,7 +71,7 @@ async fn listen(node: Arc<Node>, stores: Stores, listener: Listener) {
     let serve = |stream, from: SocketAddr, permit: Permit| {
         let (node, stores) = (node.clone(), stores.clone());
         async move {
-            let Some(handshake) = permit.run(accept(&node, stream)).await else { return };
+            let Some(handshake) = permit.run(accept(&node, stream, from.ip())).await else { return };
             on_handshake(node, stores, from.ip(), handshake).await;
         }
     };
@@ -108,7 +109,6 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, origin: IpAddr, handshake
 /// Answers one join request and closes the connection.
 async fn answer_join(node: &Arc<Node>, origin: IpAddr, inbound: Established) -> Result<(), ConnectError> {
     let Established { peer, mut stream, mut input, .. } = inbound;
-    let accepted = || node.known().versions;
     let request = timeout(FIRST_FRAME_TIMEOUT, read_first_frame(&mut stream, &mut input))
         .await
         .map_err(|_| ConnectError::Timeout(FIRST_FRAME_TIMEOUT))?;
@@ -117,11 +117,14 @@ async fn answer_join(node: &Arc<Node>, origin: IpAddr, inbound: Established) -> 
         let settings = &node.settings.mesh;
         let founds = settings.found || settings.join.is_empty();
         if founds { JoinAnswer::Founding { node: node.me.id } } else { JoinAnswer::NoMesh }
-    } else if peer.version < accepted().0 {
+    } else if peer.version < node.peer_versions().0 {
         // The mesh's feature level was raised after the handshake, so the joining node's protocol version is now too old.
-        JoinAnswer::Refused(PeerRefusal::BadVersion { mine: accepted() }.to_string())
-    } else if !peer.shares_key && node.requires_peer_key() {
-        JoinAnswer::Refused(PeerRefusal::BadSecret.to_string())
+        JoinAnswer::Refused(PeerRefusal::BadVersion { mine: node.peer_versions() }.to_string())
+    } else if let Some(refusal) = node.keyless_refusal(dialled_at(&candidate, origin)).filter(|_| !peer.shares_key) {
+        JoinAnswer::Refused(refusal.to_string())
+    } else if !peer.shares_key && node.published().is_none_or(|it| node.awaits_acl_file(&it.dictionary)) {
+        // The users, which decide whether the joining node needs a key, are not known yet.
+        JoinAnswer::Later { mesh: node.mesh().expect("checked above") }
     } else {
         let (sender, receiver) = oneshot::channel();
         offer(&node.actors().joins, JoinRequest { candidate, answer: sender });
@@ -139,6 +142,15 @@ async fn answer_join(node: &Arc<Node>, origin: IpAddr, inbound: Established) -> 
     stream.write_all_buf(&mut output).await?;
     stream.shutdown().await?;
     Ok(())
+}
+
+/// The address at which the commander will dial a joining node to bring it the mesh's key, as far as it is known. A node
+/// that is not admitted there would stay on the roster without ever being reached.
+fn dialled_at(candidate: &NodeDescriptor, origin: IpAddr) -> IpAddr {
+    match candidate.addresses.peer.parse::<SocketAddr>() {
+        Ok(announced) if !origin.to_canonical().is_loopback() => announced.ip(),
+        _ => origin,
+    }
 }
 
 async fn read_role(inbound: &mut Established) -> Option<DataLink> {
@@ -169,7 +181,6 @@ async fn read_first_frame<T: DeserializeOwned>(
 struct Caller {
     remote: Remote,
     role: DataLink,
-    shares_key: bool,
     authentication: Authentication,
 }
 
@@ -177,7 +188,7 @@ struct Caller {
 fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established, role: DataLink) {
     let Established { peer, authentication, stream, input } = inbound;
     let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane };
-    let caller = Caller { remote, role, shares_key: peer.shares_key, authentication };
+    let caller = Caller { remote, role, authentication };
     if remote.lane == Lane::Control {
         actix_rt::spawn(serve(node, stores, None, caller, stream, input));
         return;
@@ -206,7 +217,7 @@ async fn serve(
     stream: Stream,
     input: BytesMut,
 ) {
-    let Caller { remote, role, shares_key, authentication } = caller;
+    let Caller { remote, role, authentication } = caller;
     let dispatcher = Dispatcher::new(node.clone(), stores, worker);
     let replies = Outbox::for_lane(remote.lane, LinkState::Up);
     worker.into_iter().for_each(|worker| replies.set_worker(worker));
@@ -228,7 +239,6 @@ async fn serve(
         biased;
         (reason, _) = connection.run(&dispatcher) => reason,
         () = superseded => CloseReason::Superseded,
-        () = node.key_overdue(shares_key) => CloseReason::NoKey,
         () = node.secrets.revoked(remote.node, authentication) => CloseReason::SecretRemoved,
     };
     replies.set_state(LinkState::Down);

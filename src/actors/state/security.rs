@@ -1,14 +1,15 @@
 //! What the log and `MESH STATUS` report about an open peer port, an unused password, a rotation of the mesh secret and the
 //! certificate.
 
+use std::net::Ipv4Addr;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use humantime::format_rfc3339_seconds;
 use keyval_acl::{DEFAULT_USER, PasswordHash};
 use keyval_messages::status::{Problem, TlsStatus};
-use keyval_settings::TlsMode;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_settings::{ProtectedMode, TlsMode};
+use keyval_types::NodeId;
 
 use crate::actors::state::node::Node;
 use crate::actors::state::secrets::RotationStage;
@@ -61,26 +62,20 @@ pub fn tls_status(tls: &Tls) -> TlsStatus {
     TlsStatus { mode: mode.into(), expires_at }
 }
 
-/// Reports a peer port at which a stranger could join.
+/// Reports a peer port at which a stranger on another host could join.
 fn open_peer_port(node: &Node) -> Option<Problem> {
-    let settings = &node.settings;
-    if settings.mesh.secret.is_set() {
+    let listen = node.settings.peer.listen;
+    let is_closed = node.settings.mesh.secret.is_set() || node.keyless_refusal(Ipv4Addr::LOCALHOST.into()).is_some();
+    if is_closed || listen.ip().to_canonical().is_loopback() {
         return None;
     }
-    if settings.client.password.is_set() {
-        let level = FeatureLevel::SECURITY;
-        let what = format!(
-            "the password does not protect the peer port before feature level {level}: anyone who reaches it can join"
-        );
-        let doing = "start a majority of the nodes, then check `keyval ctl nodes` for strangers";
-        return node.published().filter(|_| !node.requires_peer_key()).map(|_| note("peer-port-open", what, doing));
-    }
-    let listen = settings.peer.listen;
-    let what = format!(
-        "the peer port {listen} has no secret: any node that can connect may join, and read or change all data"
-    );
-    let doing = "set mesh.secret or client.password on every node";
-    (!listen.ip().to_canonical().is_loopback()).then(|| note("peer-port-open", what, doing))
+    let who = match node.settings.client.protected {
+        ProtectedMode::Loopback => return None,
+        ProtectedMode::Private => "any node at a private address",
+        ProtectedMode::Off => "any node that can connect",
+    };
+    let what = format!("the peer port {listen} has no secret: {who} may join, and read or change all data");
+    Some(note("peer-port-open", what, "set mesh.secret or client.password on every node"))
 }
 
 /// Reports the step that a rotation of the mesh secret has reached, and whether the next one is safe.

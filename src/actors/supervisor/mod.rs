@@ -126,7 +126,7 @@ impl Supervisor {
     }
 
     /// Starts consensus from the state in the journal.
-    fn enter_mesh(&mut self, mesh: MeshId, is_restart: bool) {
+    fn enter_mesh(&mut self, mesh: MeshId) {
         let journal = self.journal.take().expect("a node enters a mesh once");
         let recovered = match journal.recover() {
             Ok(recovered) => recovered,
@@ -135,8 +135,6 @@ impl Supervisor {
         let node = &self.node;
         if let Some(key) = recovery::peer_key(&recovered) {
             node.recover_peer_key(key);
-        } else if is_restart && recovered.snapshot.is_none() {
-            node.demand_peer_key();
         }
         node.set_mesh(mesh);
         if let Some(archive) = node.archive() {
@@ -189,7 +187,7 @@ impl Actor for Supervisor {
 
     fn started(&mut self, context: &mut Context<Self>) {
         match self.journal().mesh() {
-            Some(mesh) => self.enter_mesh(mesh, true),
+            Some(mesh) => self.enter_mesh(mesh),
             None => {
                 let (node, supervisor) = (self.node.clone(), context.address().recipient());
                 self.control.start(move |_| Joining::new(node, supervisor));
@@ -224,7 +222,7 @@ impl Handler<Joined> for Supervisor {
             Joined::Member(mesh) => self.join_mesh(mesh),
         };
         match mesh {
-            Ok(mesh) => self.enter_mesh(mesh, false),
+            Ok(mesh) => self.enter_mesh(mesh),
             Err(reason) => self.exit(&reason, Exit::Error),
         }
     }

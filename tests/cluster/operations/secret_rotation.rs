@@ -135,7 +135,7 @@ fn pose_as_member(mesh: &Mesh, secret: &str) -> Result<TcpStream, PeerRefusal> {
         incarnation: Incarnation(1),
         secret: secret.as_bytes().to_vec(),
         keys: Vec::new(),
-        requires_key: false,
+        keyless_refusal: None,
         version: Version(u64::MAX),
         roster: None,
         gone: BTreeSet::new(),

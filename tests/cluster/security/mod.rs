@@ -6,6 +6,7 @@ mod connections;
 pub mod libraries;
 mod migration;
 mod peer_key;
+mod protected_mode;
 mod secrets;
 mod tools;
 pub mod users;
@@ -26,6 +27,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
 const PASSWORD: &str = "KEYVAL__CLIENT__PASSWORD";
+
+/// What a node logs once a mesh has admitted it.
+const JOINED: &str = "running as a member of the mesh";
 
 fn plan(nodes: usize) -> Plan {
     Plan::of(nodes, 2).with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__FAILURE_TIMEOUT", "1s")

@@ -1,4 +1,4 @@
-//! A password without a mesh secret protects the peer port.
+//! Without a mesh secret, the stored key, a password and the users protect the peer port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -31,7 +31,7 @@ fn pose_as_member(mesh: &Mesh, password: Option<&str>) -> Result<TcpStream, Peer
         incarnation: Incarnation(1),
         secret: Vec::new(),
         keys: password.map(|password| key_of_password(password.as_bytes())).into_iter().collect(),
-        requires_key: false,
+        keyless_refusal: None,
         version: Version(u64::MAX),
         roster: None,
         gone: BTreeSet::new(),
@@ -71,12 +71,45 @@ fn a_node_without_the_password_can_neither_join_nor_pass_as_a_member() {
 }
 
 #[test]
+fn a_member_without_a_password_lets_no_stranger_pass_as_a_member() {
+    let mut mesh = Mesh::without_nodes(plan(3));
+    start(&mut mesh, "");
+    assert_eq!(pose_as_member(&mesh, None).err(), Some(PeerRefusal::BadSecret));
+}
+
+#[test]
+fn users_that_keep_clients_out_keep_new_nodes_out() {
+    for rule in [">password", "off", "-@read"] {
+        let mut mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16"));
+        PLAIN.connect(&mesh, 0).unwrap().call(&["ACL", "SETUSER", "default", rule]).unwrap();
+        assert_needs_a_secret(&mut mesh);
+    }
+}
+
+#[test]
+fn an_acl_file_keeps_new_nodes_out_from_the_first_start() {
+    let mut mesh = Mesh::without_nodes(plan(2));
+    let path = mesh.folder().join("users.acl");
+    fs::write(&path, "user default on >password ~* &* +@all\n").expect("written");
+    mesh.add_with(0, &[("KEYVAL__ACL__FILE", path.to_str().expect("UTF-8"))]);
+    assert_needs_a_secret(&mut mesh);
+}
+
+#[track_caller]
+fn assert_needs_a_secret(mesh: &mut Mesh) {
+    let stranger = mesh.add(0);
+    until("the node is answered", TIMEOUT, || mesh.is_gone(stranger) || log(mesh, stranger).contains(JOINED));
+    let log = log(mesh, stranger);
+    assert!(log.contains("SecretRequired") && log.contains("set the same mesh.secret"), "{log}");
+}
+
+#[test]
 fn a_node_with_a_password_does_not_join_a_mesh_without_one() {
     let mut mesh = Mesh::without_nodes(plan(2));
     mesh.add(0);
     PLAIN.until_settled(&mesh, &[0]);
     let joiner = mesh.add_with(0, &[(PASSWORD, "right")]);
-    until_logged(&mesh, joiner, "does not have this node's client.password");
+    until_logged(&mesh, joiner, "client.password does in a mesh without a secret");
     assert_eq!(PLAIN.status(&mesh, 0).expect("a status").nodes.roster, 1);
 }
 
@@ -138,6 +171,10 @@ fn an_unprotected_peer_port_beyond_loopback_is_reported() {
 
     let everywhere = mesh.peer_address(0).replace("127.0.0.1", "0.0.0.0");
     restart_with(&mut mesh, 0, &[("KEYVAL__PEER__LISTEN", &everywhere)]);
+    PLAIN.until_settled(&mesh, &[0]);
+    assert!(!PLAIN.has_problem(&mesh, 0, "peer-port-open") && !log(&mesh, 0).contains("has no secret"));
+
+    restart_with(&mut mesh, 0, &[("KEYVAL__CLIENT__PROTECTED", "false")]);
     PLAIN.until_settled(&mesh, &[0]);
     assert!(log(&mesh, 0).contains("has no secret"));
     let ctl = |verb: &[&str]| succeeded(keyval(&[&["ctl", "--at", &mesh.nodes[0].client], verb].concat(), &[]));

@@ -206,7 +206,7 @@ static PARAMETERS: &[Parameter] = &[
     read_only("databases", |_| keyval_types::Database::COUNT.to_string()),
     read_only("dir", |view| setting(view, "node.data_dir").into()),
     read_only("port", |view| crate::info::port(view).to_string()),
-    read_only("protected-mode", |view| yes_or_no(setting(view, "client.protected") == "true")),
+    read_only("protected-mode", |view| yes_or_no(setting(view, "client.protected") != "false")),
     read_only("proto-max-bulk-len", |_| "536870912".into()),
 ];
 

@@ -95,9 +95,9 @@ pub fn wrong_pass() -> Reply {
 /// Protected mode refuses a client of another host. The connection is closed.
 pub fn protected() -> Reply {
     Reply::error(
-        "DENIED Keyval has no password and serves only clients of its own host. Either set client.password on every node, \
-         or, if everyone who can reach this port may use the data, set client.protected to false, and restart; or connect \
-         from the node's own host.",
+        "DENIED Keyval has no password, and client.protected does not admit your address. Either set client.password on \
+         every node, or, if everyone there may use the data, set client.protected to \"private\" (private networks) or false \
+         (any address), and restart; or connect through loopback on the node's own host.",
     )
 }
 

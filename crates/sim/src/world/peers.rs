@@ -302,7 +302,7 @@ impl World {
             incarnation,
             secret: Vec::new(),
             keys: Vec::new(),
-            requires_key: false,
+            keyless_refusal: None,
             version: dictionary.as_ref().map_or(Version(0), |dictionary| dictionary.version),
             roster: dictionary.as_ref().map(|it| roster(it)),
             gone: dictionary.as_ref().map(|it| it.gone.keys().copied().collect()).unwrap_or_default(),

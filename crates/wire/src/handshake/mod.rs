@@ -10,7 +10,8 @@
 //! can modify packets between two nodes can impersonate either.
 //!
 //! From feature level 6 the caller also proves each [`PeerKey`] that it has, and the called side then proves the one that they share.
-//! The caller goes first, so that an unknown caller gets nothing against which to test password guesses.
+//! The caller goes first, so that an unknown caller gets nothing against which to test password guesses. A member has the
+//! mesh's key, so a caller that proves none can only ask to join, and only if [`LocalState::keyless_refusal`] allows it.
 //!
 //! During a rotation the caller accepts several secrets, and answers with the one that the called side has proved. The called side
 //! proves only one, so the messages are the same as without a rotation.
@@ -35,7 +36,7 @@ use super::frame::{self, Frames, HANDSHAKE_LIMIT};
 #[doc(hidden)]
 pub use binding::Binding;
 use keyval_messages::peer::{Credentials, Greeting, HandshakeReply, Lane, MAGIC, PeerKey, PeerRefusal, Proof};
-use keyval_types::{Incarnation, MeshId, NodeId, Version};
+use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 pub use proof::key_of_password;
 use proof::{Direction, Transcript};
 
@@ -62,8 +63,8 @@ pub struct LocalState {
     pub secret: Vec<u8>,
     /// The authentication keys that this node proves it knows, and accepts from peers.
     pub keys: Vec<PeerKey>,
-    /// Whether a peer is refused unless it proves that it knows one of `keys`.
-    pub requires_key: bool,
+    /// Why this connection's peer is refused if it proves none of `keys`. `None` if the peer needs no key.
+    pub keyless_refusal: Option<PeerRefusal>,
     /// The version of the dictionary that `roster` comes from.
     pub version: Version,
     /// The roster members with their listed incarnations. `None` while this node has no dictionary. Any node of the same mesh is then
@@ -95,8 +96,6 @@ pub struct Peer {
     pub joining: bool,
     /// Whether both sides have proved that they know the same `PeerKey`.
     pub shares_key: bool,
-    /// Whether the called side has told the caller that it requires a peer key.
-    pub requires_key: bool,
 }
 
 /// The side that refused a handshake.
@@ -229,13 +228,15 @@ impl Caller {
         answer: HandshakeReply,
     ) -> Result<Peer, Refused> {
         match answer {
-            HandshakeReply::Welcome if known.requires_key => Err(PeerRefusal::BadSecret.into()),
-            HandshakeReply::Welcome => Ok(peer),
-            HandshakeReply::KeyedWelcome { proof, is_required } => {
+            HandshakeReply::Welcome => match &known.keyless_refusal {
+                Some(refusal) => Err(refusal.clone().into()),
+                None => Ok(peer),
+            },
+            HandshakeReply::KeyedWelcome { proof, .. } => {
                 self.transcript(peer, nonce)
                     .proven_key(&known.keys, Direction::FromCalled, &[Proof(proof)])
                     .ok_or(PeerRefusal::BadSecret)?;
-                Ok(Peer { shares_key: true, requires_key: is_required, ..peer })
+                Ok(Peer { shares_key: true, ..peer })
             }
             HandshakeReply::Refused(why) => Err(Refused { by: Side::Theirs, why }),
             HandshakeReply::Challenge { .. } => Err(PeerRefusal::Unexpected.into()),
@@ -350,7 +351,7 @@ impl Called {
                     known.check_greeting(greeting)?;
                     let keyed_welcome = |key: PeerKey| HandshakeReply::KeyedWelcome {
                         proof: transcript.proof(&key.0, Direction::FromCalled),
-                        is_required: known.requires_key,
+                        is_required: known.keyless_refusal.is_some(),
                     };
                     send(&key.map_or(HandshakeReply::Welcome, keyed_welcome), output);
                     return Ok(Some(Peer { shares_key: key.is_some(), ..peer_of(greeting, *version) }));
@@ -395,10 +396,26 @@ impl LocalState {
             Credentials::Keyed { secret, keys } => (secret, keys),
         };
         let key = transcript.proven_key(&self.keys, Direction::FromCaller, &proofs);
-        if !transcript.proves(&self.secret, Direction::FromCaller, &secret) || self.requires_key && key.is_none() {
+        if !transcript.proves(&self.secret, Direction::FromCaller, &secret) {
             return Err(PeerRefusal::BadSecret);
         }
-        Ok(key)
+        if key.is_some() {
+            return Ok(key);
+        }
+        // A member learns the roster together with the mesh's key, so it never dials without one.
+        if transcript.greeting.mesh.is_some() && !self.keys.is_empty() {
+            return Err(PeerRefusal::BadSecret);
+        }
+        match self.keyless_refusal.clone() {
+            None => Ok(None),
+            // An older caller cannot decode these reasons, but logs a text.
+            Some(why @ (PeerRefusal::Protected | PeerRefusal::SecretRequired))
+                if transcript.version < FeatureLevel::PROTECTED_PEERS.protocol_version() =>
+            {
+                Err(PeerRefusal::Malformed(why.to_string()))
+            }
+            Some(why) => Err(why),
+        }
     }
 
     fn check_greeting(&self, greeting: &Greeting) -> Result<(), PeerRefusal> {
@@ -470,7 +487,7 @@ impl fmt::Debug for LocalState {
 
 fn peer_of(greeting: &Greeting, version: u16) -> Peer {
     let Greeting { mesh, node, incarnation, lane, .. } = *greeting;
-    Peer { node, incarnation, mesh, lane, version, joining: mesh.is_none(), shares_key: false, requires_key: false }
+    Peer { node, incarnation, mesh, lane, version, joining: mesh.is_none(), shares_key: false }
 }
 
 /// The newest protocol version that both sides support.

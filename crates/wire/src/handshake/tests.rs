@@ -19,7 +19,7 @@ fn known(node: NodeId) -> LocalState {
         incarnation: Incarnation(5),
         secret: b"hush".to_vec(),
         keys: Vec::new(),
-        requires_key: false,
+        keyless_refusal: None,
         version: Version(9),
         roster: Some(BTreeMap::from([(A, Incarnation(5)), (B, Incarnation(5))])),
         gone: BTreeSet::new(),
@@ -98,7 +98,6 @@ fn two_roster_members_identify_each_other() {
             version: PROTOCOL.1,
             joining: false,
             shares_key: false,
-            requires_key: false,
         };
         assert_eq!(handshake.caller, Ok(Some(peer(B))));
         assert_eq!(handshake.called, Ok(Some(peer(A))));
@@ -265,8 +264,12 @@ fn a_caller_with_two_secrets_sends_what_a_caller_with_the_right_one_would() {
 
 #[test]
 fn a_caller_that_also_accepts_no_secret_still_requires_a_peer_key() {
-    let keyed =
-        |node| LocalState { secret: Vec::new(), keys: vec![PeerKey([7; 32])], requires_key: true, ..known(node) };
+    let keyed = |node| LocalState {
+        secret: Vec::new(),
+        keys: vec![PeerKey([7; 32])],
+        keyless_refusal: Some(PeerRefusal::BadSecret),
+        ..known(node)
+    };
     let both = [known(A), keyed(A)];
     assert!(call_with(&both, &known(B)).1.is_ok() && call_with(&both, &keyed(B)).1.is_ok());
     let stranger = LocalState { secret: Vec::new(), ..known(B) };
@@ -278,7 +281,7 @@ fn keyed(node: NodeId, keys: &[u8], requires_key: bool) -> LocalState {
     LocalState {
         secret: Vec::new(),
         keys: keys.iter().map(|key| PeerKey([*key; 32])).collect(),
-        requires_key,
+        keyless_refusal: requires_key.then_some(PeerRefusal::BadSecret),
         ..known(node)
     }
 }
@@ -288,7 +291,7 @@ fn one_shared_key_is_enough() {
     for (callers, calleds) in [(&[1, 2][..], &[1, 3][..]), (&[2], &[1, 2]), (&[1, 2], &[2])] {
         let handshake = handshake(&keyed(A, callers, true), &keyed(B, calleds, true), Some(B), Lane::Data);
         let (caller, called) = (handshake.caller.unwrap().unwrap(), handshake.called.unwrap().unwrap());
-        assert!(caller.shares_key && caller.requires_key && called.shares_key);
+        assert!(caller.shares_key && called.shares_key);
     }
 }
 
@@ -306,8 +309,28 @@ fn a_caller_without_a_required_key_can_neither_join_nor_pass_as_a_member() {
 }
 
 #[test]
+fn a_caller_without_a_key_may_only_ask_to_join_even_where_none_is_required() {
+    let called = keyed(B, &[1], false);
+    for lane in [Lane::Control, Lane::Data, Lane::Bulk] {
+        assert_eq!(refused_by_called(handshake(&keyed(A, &[], false), &called, Some(B), lane)), PeerRefusal::BadSecret);
+    }
+    let joiner = LocalState { secret: Vec::new(), ..without_mesh(A) };
+    assert!(handshake(&joiner, &called, None, Lane::Control).called.unwrap().unwrap().joining);
+}
+
+#[test]
+fn a_joiner_learns_why_it_needs_a_key_in_a_form_that_its_release_reads() {
+    let called = LocalState { keyless_refusal: Some(PeerRefusal::Protected), ..keyed(B, &[1], false) };
+    let joiner = LocalState { secret: Vec::new(), ..without_mesh(A) };
+    assert_eq!(refused_by_called(handshake(&joiner, &called, None, Lane::Control)), PeerRefusal::Protected);
+    let older = LocalState { versions: (PROTOCOL.0, FeatureLevel::SLOW_DISKS.protocol_version()), ..joiner };
+    let text = PeerRefusal::Malformed(PeerRefusal::Protected.to_string());
+    assert_eq!(refused_by_called(handshake(&older, &called, None, Lane::Control)), text);
+}
+
+#[test]
 fn a_caller_that_requires_a_key_refuses_a_welcome_without_one() {
-    let handshake = handshake(&keyed(A, &[1], true), &keyed(B, &[9], false), Some(B), Lane::Data);
+    let handshake = handshake(&keyed(A, &[1], true), &keyed(B, &[], false), Some(B), Lane::Data);
     assert_eq!(handshake.caller, Err(PeerRefusal::BadSecret.into()));
 }
 

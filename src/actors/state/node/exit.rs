@@ -95,7 +95,7 @@ impl Node {
     /// Exits if a peer's release is too old for this node, while the mesh still serves with it.
     fn on_version_mismatch(&self, peer_version: u16) {
         let is_live = self.published().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::OLDEST_LIVE);
-        if is_live || peer_version >= self.known().versions.0 {
+        if is_live || peer_version >= self.peer_versions().0 {
             return;
         }
         self.fail(format!(

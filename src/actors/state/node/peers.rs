@@ -1,5 +1,6 @@
 //! Sends messages to nodes, and supplies what peer connections need to know about the roster.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use keyval_messages::node::NodeMessage;
@@ -33,24 +34,24 @@ impl Node {
         (self.timing().failure_timeout / 2).max(Duration::from_millis(200))
     }
 
-    /// This node's identity, secrets and roster, against which a peer handshake is checked.
-    pub fn known(&self) -> LocalState {
-        self.known_under(&self.secrets.current())
+    /// The oldest and newest protocol versions that a peer may use.
+    pub fn peer_versions(&self) -> (u16, u16) {
+        let supported = self.environment.versions();
+        self.published().map_or(supported, |published| published.dictionary.allowed_protocol_versions(supported))
     }
 
-    /// The state for a handshake under one of the accepted secrets. Peer keys apply only under the empty one.
-    pub fn known_under(&self, secret: &Secret) -> LocalState {
+    /// The state for a handshake with a peer at `address`, under one of the accepted secrets. Peer keys apply only under the empty one.
+    pub fn known_under(&self, secret: &Secret, address: IpAddr) -> LocalState {
         let published = self.published();
         let dictionary = published.as_ref().map(|published| &published.dictionary);
-        let supported = self.environment.versions();
         LocalState {
-            versions: dictionary.map_or(supported, |dictionary| dictionary.allowed_protocol_versions(supported)),
+            versions: self.peer_versions(),
             mesh: self.mesh(),
             node: self.me.id,
             incarnation: self.me.incarnation,
             secret: secret.bytes().to_vec(),
             keys: if secret.is_set() { Vec::new() } else { self.peer_keys() },
-            requires_key: !secret.is_set() && self.requires_peer_key(),
+            keyless_refusal: if secret.is_set() { None } else { self.keyless_refusal(address) },
             version: dictionary.map_or(Version(0), |dictionary| dictionary.version),
             roster: dictionary.map(|dictionary| {
                 dictionary.roster.iter().map(|(id, member)| (*id, member.node.incarnation)).collect()

@@ -27,7 +27,7 @@ fn known(node: NodeId, secret: &Secret) -> LocalState {
         incarnation: Incarnation(1),
         secret: secret.bytes().to_vec(),
         keys: Vec::new(),
-        requires_key: false,
+        keyless_refusal: None,
         version: Version(1),
         roster: None,
         gone: BTreeSet::new(),

@@ -68,7 +68,7 @@ fn assert_closed(client: &mut Client) {
 
 #[test]
 fn users_hold_from_the_first_command_on_a_joiner_and_after_restarts() {
-    let mut mesh = mesh_of(Plan::of(3, 3), 3);
+    let mut mesh = mesh_of(Plan::of(3, 3).with("KEYVAL__MESH__SECRET", "secret"), 3);
     mesh.kill(2);
     let mut admin = connect(&mesh, 0);
     until("there is a commander", PATIENCE, || call(&mut admin, "ACL SETUSER app on >p ~app:* +get +set") == "OK");

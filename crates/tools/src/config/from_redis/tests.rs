@@ -70,7 +70,8 @@ fn what_is_not_set_has_the_default_of_redis_but_an_empty_file_is_refused() {
     assert_eq!(error(&[("redis.conf", "# nothing\n")]), "redis.conf: has no directives");
     let Converted { settings, warnings, toml } = converted("daemonize no");
     assert_eq!(settings.client.listen.to_string(), "[::]:6379");
-    assert!(settings.client.protected && !settings.databases.pin_zero && warnings.is_empty());
+    assert_eq!(settings.client.protected, keyval_settings::ProtectedMode::Loopback);
+    assert!(!settings.databases.pin_zero && warnings.is_empty());
     assert!(toml.contains("spread = \"never\""), "{toml}");
     assert_eq!(settings.memory.policy, Eviction::No);
 }
