@@ -7,10 +7,10 @@ USER 6234:6234
 WORKDIR /var/lib/keyval
 # A new volume gets the owner of the folder that it covers. This one is for the drones of docker-compose.yml.
 RUN mkdir -m 700 drones
-# A container's clients are other containers or come through a port that somebody published on purpose, so clients of other
-# hosts are served here without a password. Set KEYVAL__CLIENT__PASSWORD, or KEYVAL__CLIENT__PROTECTED=true, to change that.
+# A container's clients and peers are other containers, so private addresses need no password here. Any other address is refused
+# on every port until KEYVAL__CLIENT__PASSWORD is set.
 ENV KEYVAL__NODE__DATA_DIR=/var/lib/keyval/data \
-    KEYVAL__CLIENT__PROTECTED=false
+    KEYVAL__CLIENT__PROTECTED=private
 # Client port, cluster port, HTTP console, peer port.
 EXPOSE 6234 7234 8234 9234 16234
 # Healthy: the node answers and knows who commands. What is wrong elsewhere in the mesh makes no container unhealthy.

@@ -13,18 +13,14 @@ from pathlib import Path
 
 REPOSITORY = "images.test/keyval"
 
-# As in docker/Dockerfile.
+# As in docker/Dockerfile, except for client.protected: the chart always sets a password, so it has no effect.
 USER = 6234
 NODE_CONFIG = {
     "Entrypoint": ["keyval"],
     "Cmd": ["node"],
     "User": f"{USER}:{USER}",
     "WorkingDir": "/var/lib/keyval",
-    "Env": [
-        "PATH=/usr/local/bin:/bin",
-        "KEYVAL__NODE__DATA_DIR=/var/lib/keyval/data",
-        "KEYVAL__CLIENT__PROTECTED=false",
-    ],
+    "Env": ["PATH=/usr/local/bin:/bin", "KEYVAL__NODE__DATA_DIR=/var/lib/keyval/data"],
 }
 
 
