@@ -28,6 +28,9 @@ const SPECIAL: &str = "SET 1 v GET,SET a v NX,GET a,BITFIELD 1 GET u8 0,BITFIELD
 /// Their database rules differ (docs/differences/acl.md), or depend on the number of databases.
 const UNCOMPARED: [&str; 3] = ["copy", "flushall", "select"];
 
+/// Unlike in Valkey, a user that is no administrator needs all keys for these (docs/differences/acl.md).
+const NEED_ALL_KEYS: &[&str] = &["function|list", "function|dump", "script|show"];
+
 fn shared_commands() -> impl Iterator<Item = &'static Spec> {
     let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
     // Valkey has SENTINEL only in sentinel mode, and then no data commands.
@@ -78,7 +81,8 @@ fn random_rules_print_and_permit_as_in_valkey() {
         shared_categories(texts(ours.call("ACL CAT"))).into_iter().map(|name| format!("@{name}")).collect();
     let names: [Vec<String>; 2] = [categories, shared_commands().map(|spec| spec.name.to_owned()).collect()];
     let rules: Vec<&str> = RULES.split(' ').collect();
-    let samples = shared_commands().filter(|spec| !UNCOMPARED.contains(&spec.name)).map(sample);
+    let is_compared = |spec: &&Spec| !UNCOMPARED.contains(&spec.name) && !NEED_ALL_KEYS.contains(&spec.name);
+    let samples = shared_commands().filter(is_compared).map(sample);
     let samples: Vec<Command> = samples.chain(SPECIAL.split(',').map(command)).collect();
     for round in 0..ROUNDS {
         let mut set_user = command("ACL SETUSER u");

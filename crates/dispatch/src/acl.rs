@@ -5,3 +5,4 @@
 pub use crate::action::AclAction;
 pub use crate::permissions::{check, check_patterns, denied, denied_at_exec, login_name, reaches_mesh, runs_alone};
 pub use crate::table::acl::{describe_log, find_name};
+pub use crate::visibility::{Clearance, KeyFilter};

@@ -11,9 +11,12 @@ use super::figures::{ClientTotals, Figures};
 use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
+use super::statistics::public_error_counts;
 use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, View};
+use super::visibility::Clearance;
 use keyval_control::data_size::DataSize;
 use keyval_control::memory_rules::Scope;
+use keyval_engine::commands::groups::public_name;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
 use keyval_messages::pubsub::Topic;
@@ -57,6 +60,8 @@ struct Input<'a> {
     expired_fields: u64,
     /// The database that the client has selected.
     database: Database,
+    /// Whether the client's user has [`Clearance::Restricted`].
+    is_restricted: bool,
 }
 
 type Section = fn(&Input<'_>, &mut String);
@@ -142,6 +147,7 @@ pub fn info_from(state: &ConnectionState, view: &View, arguments: &[Bytes], figu
         max_memory: figures.max_memory,
         expired_fields: figures.expired_fields,
         database: state.database,
+        is_restricted: view.user(state.user_name()).is_none_or(|user| Clearance::of(&user) == Clearance::Restricted),
     };
     let mut text = String::new();
     for (name, is_default, write) in SECTIONS {
@@ -215,7 +221,7 @@ fn clients(&Input { facts, totals, .. }: &Input<'_>, text: &mut String) {
     );
 }
 
-fn memory(&Input { view, facts, size, max_memory, database, .. }: &Input<'_>, text: &mut String) {
+fn memory(&Input { view, facts, size, max_memory, database, is_restricted, .. }: &Input<'_>, text: &mut String) {
     let scripts = view.published.as_ref().map(|published| published.dictionary.scripts.clone()).unwrap_or_default();
     let peak = facts.peak_bytes.max(facts.used_bytes);
     let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64);
@@ -258,11 +264,11 @@ fn memory(&Input { view, facts, size, max_memory, database, .. }: &Input<'_>, te
             "used_memory_compressible": size.compressible_bytes,
         );
     }
-    memory_rules(view, text);
+    memory_rules(view, is_restricted, text);
 }
 
 /// Writes nothing in a mesh without memory rules.
-fn memory_rules(view: &View, text: &mut String) {
+fn memory_rules(view: &View, is_restricted: bool, text: &mut String) {
     let (Some(published), Some(rules)) = (&view.published, view.memory_rules()) else { return };
     lines!(text, "memory_default_policy": view.eviction().name(), "memory_evicts": u8::from(view.evicts()));
     for (scope, rule) in rules.iter() {
@@ -270,6 +276,7 @@ fn memory_rules(view: &View, text: &mut String) {
             Scope::Database(database) => format!("db{database}"),
             Scope::Group(range) => {
                 let name = published.dictionary.groups().of_range(range).map_or("", |group| group.name.as_str());
+                let name = if is_restricted { public_name(name, range) } else { name.to_owned() };
                 // Clients split a line at these characters.
                 format!("group_{}", name.replace([':', ',', '=', '#'], "_"))
             }
@@ -414,8 +421,12 @@ fn latency_stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
     }
 }
 
-fn error_stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
-    for (code, count) in &facts.errors {
+fn error_stats(&Input { facts, is_restricted, .. }: &Input<'_>, text: &mut String) {
+    let counts = match is_restricted {
+        true => public_error_counts(&facts.errors),
+        false => facts.errors.iter().map(|(code, count)| (code.as_str(), *count)).collect(),
+    };
+    for (code, count) in counts {
         *text += &format!("errorstat_{code}:count={count}\r\n");
     }
 }

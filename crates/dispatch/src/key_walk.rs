@@ -71,6 +71,8 @@ pub struct KeyWalk {
     open: Vec<Cursor>,
     found: Vec<Reply>,
     random_state: u64,
+    /// The `COUNT` of `RANDOMKEY`'s scans. It doubles with each round, because its user may have access to few of the keys.
+    sample_count: usize,
     /// The version of the key groups that has planned the walk.
     version: u64,
     recheck: Recheck,
@@ -125,6 +127,7 @@ impl KeyWalk {
             open: Vec::new(),
             found: Vec::new(),
             random_state: 0,
+            sample_count: SAMPLE_SIZE,
             version: 0,
             recheck: if may_miss { Recheck::IfEmpty } else { Recheck::Needless },
             delegate: None,
@@ -150,6 +153,7 @@ impl KeyWalk {
             open: Vec::new(),
             found: Vec::new(),
             random_state: 0,
+            sample_count: SAMPLE_SIZE,
             version: 0,
             recheck: Recheck::Needless,
             delegate: Some(delegate),
@@ -215,6 +219,7 @@ impl KeyWalk {
             self.unvisited.clear();
             self.open.retain(|_| self.found.len() < SAMPLE_SIZE);
         }
+        self.sample_count = KEYS_PER_RANGE.min(2 * self.sample_count);
         self.next_round(RUNS_PER_ROUND)
     }
 
@@ -244,7 +249,7 @@ impl KeyWalk {
     fn request(&self, cursor: &Cursor) -> RangeRequest {
         let count = match self.goal {
             Goal::Matching => (KEYS_PER_RANGE * cursor.run.len()).min(KEYS_PER_ROUND / self.open.len()),
-            Goal::Random => SAMPLE_SIZE,
+            Goal::Random => self.sample_count.min(KEYS_PER_ROUND / self.open.len()),
         };
         let scan = ["SCAN".into(), cursor.position.to_string().into(), "COUNT".into(), count.to_string().into()];
         let pattern = self.pattern.iter().flat_map(|pattern| ["MATCH".into(), pattern.clone()]);

@@ -61,6 +61,7 @@ pub mod topology;
 pub mod transaction;
 mod usage;
 pub mod view;
+mod visibility;
 mod wait;
 mod work;
 

@@ -125,6 +125,14 @@ impl Transaction {
         self.queue.iter().flat_map(|queue| &queue.commands).map(|(spec, arguments)| (*spec, &arguments[..]))
     }
 
+    /// The queued commands that a head or a coordinator answers, each with its database. `database` is that of the connection.
+    pub(crate) fn data_commands(&self, mut database: Database) -> impl Iterator<Item = (&Spec, Database)> {
+        self.commands().filter_map(move |(spec, arguments)| {
+            database = queue::selection(spec, arguments).unwrap_or(database);
+            (!queue::is_local(spec)).then_some((spec, database))
+        })
+    }
+
     /// The database of the last queued `SELECT`.
     pub fn selected(&self) -> Option<Database> {
         self.queue.as_ref()?.selected

@@ -53,6 +53,12 @@ pub struct Group {
     pub reason: String,
 }
 
+/// The name of a group for those who may not see its keys. A learned group is named after its keys, and keeps that name when an operator
+/// keeps or restores it.
+pub fn public_name(name: &str, range: RangeId) -> String {
+    if name.starts_with("auto-") { format!("auto-range-{range}") } else { name.to_owned() }
+}
+
 impl Group {
     /// Whether some key could belong both to the pattern and to a rule of the group.
     pub fn overlaps(&self, pattern: &Pattern) -> bool {
@@ -128,6 +134,17 @@ impl GroupTable {
     #[inline]
     pub fn groups(&self) -> &[Group] {
         &self.stored.groups
+    }
+
+    /// The same table with the [public names](public_name), and without the reasons, which quote keys. It locates keys as before.
+    #[must_use]
+    pub fn with_public_names(&self) -> Self {
+        let mut table = self.clone();
+        for group in &mut table.stored.groups {
+            group.name = public_name(&group.name, group.range);
+            group.reason.clear();
+        }
+        table
     }
 
     /// The group with this name.

@@ -12,7 +12,7 @@ mod locator;
 mod shards;
 
 pub use databases::{KeyMap, cross_slot};
-pub use groups::{Group, GroupTable, MAX_GROUPS, PIN_GROUP, Rule, RuleState, group_range};
+pub use groups::{Group, GroupTable, MAX_GROUPS, PIN_GROUP, Rule, RuleState, group_range, public_name};
 pub use keyval_messages::node::group_change::{GroupOrigin, Pattern};
 pub use locator::{Locator, Place};
 pub use shards::ShardMap;

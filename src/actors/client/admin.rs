@@ -10,15 +10,16 @@ use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_acl::User;
 use keyval_control::compatibility::Compatibility;
+use keyval_dispatch::acl::Clearance;
 use keyval_dispatch::mesh::{self, Action};
-use keyval_dispatch::{acl, resolve};
-use keyval_engine::commands::{Args, arg_list, errors};
+use keyval_dispatch::{Flags, resolve};
+use keyval_engine::commands::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Follower, FollowerProgress, Report};
 use keyval_messages::status::ArchiveCheck;
-use keyval_types::{Database, RangeId};
+use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
 use crate::actors::archive::reader;
@@ -74,22 +75,17 @@ pub fn mesh(node: &Arc<Node>, user: &User, arguments: &[Bytes]) -> Answer {
             Ok(count) => Answer::Later(Box::pin(usage::load(node.clone(), count))),
             Err(error) => Answer::Now(error),
         },
-        b"INCIDENTS" if !may_read_slow_log(user) => match answer(node, arguments) {
-            Answer::Now(reply) => Answer::Now(mesh::without_worst(reply)),
-            Answer::Later(_) => unreachable!("incidents are listed from local state"),
-        },
-        _ => answer(node, arguments),
+        // An administrator's command shows what it exists for, to whoever may run it.
+        _ if resolve(arguments).is_ok_and(|spec| spec.flags.has(Flags::ADMIN)) => {
+            answer(node, Clearance::Admin, arguments)
+        }
+        _ => answer(node, Clearance::of(user), arguments),
     }
 }
 
 /// Whether this is `MESH MIRROR WRITE`, which concerns only the session.
 pub fn asks_to_write(arguments: &[Bytes]) -> bool {
     matches!(arguments, [_, name, action] if name.eq_ignore_ascii_case(b"mirror") && action.eq_ignore_ascii_case(b"write"))
-}
-
-fn may_read_slow_log(user: &User) -> bool {
-    let command = [Bytes::from_static(b"MESH"), Bytes::from_static(b"SLOWLOG")];
-    resolve(&command).is_ok_and(|spec| acl::check(user, spec, Args(&arg_list(&command)), Database::ZERO).is_ok())
 }
 
 /// Parses the arguments of `MESH MIRROR REPORT` or `FORGET`. A mirror reports its lag, because its clock may differ from the nodes'.
@@ -107,7 +103,7 @@ fn mirror_report(node: &Node, arguments: &[Bytes]) -> Option<Report> {
     Some(Report::Progress(Follower::Mirror(text(name)?), progress))
 }
 
-fn answer(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
+fn answer(node: &Arc<Node>, clearance: Clearance, arguments: &[Bytes]) -> Answer {
     if mesh::lists_groups(arguments) {
         let node = node.clone();
         return Answer::Later(Box::pin(async move { mesh::groups_reply(groups::report(&node).await) }));
@@ -116,7 +112,7 @@ fn answer(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
         let node = node.clone();
         return Answer::Later(Box::pin(async move { mesh::memory_reply(groups::memory_report(&node).await) }));
     }
-    let answer = match with_view(node, |view| mesh::dispatch(view, arguments)) {
+    let answer = match with_view(node, |view| view.read_with(clearance, |view| mesh::dispatch(view, arguments))) {
         Action::Answer(answer) => answer,
         Action::ChangeGroups(change) => return Answer::Later(Box::pin(send_order(node.clone(), change.to_order()))),
     };
@@ -126,7 +122,7 @@ fn answer(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
         mesh::Answer::Verify(range) => Answer::Later(Box::pin(verify(node.clone(), range))),
         mesh::Answer::Check => Answer::Later(Box::pin(check(node.clone()))),
         mesh::Answer::Collect(request) => Answer::Later(Box::pin(reports::collect(node.clone(), request))),
-        mesh::Answer::Watch { after } => Answer::Later(Box::pin(watch(node.clone(), after))),
+        mesh::Answer::Watch { after } => Answer::Later(Box::pin(watch(node.clone(), clearance, after))),
     }
 }
 
@@ -187,6 +183,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         tls: node.tls.as_deref().map(security::tls_status).as_ref(),
         skewed_clocks: &node.health.clocks.get().skewed,
         chronicle: &chronicle,
+        clearance: Clearance::Admin,
     })
 }
 
@@ -257,7 +254,7 @@ async fn check(node: Arc<Node>) -> Reply {
     }
 }
 
-async fn watch(node: Arc<Node>, after: u64) -> Reply {
+async fn watch(node: Arc<Node>, clearance: Clearance, after: u64) -> Reply {
     let news = async {
         loop {
             // Register for the notification before checking for events, so that none is missed in between.
@@ -269,5 +266,5 @@ async fn watch(node: Arc<Node>, after: u64) -> Reply {
         }
     };
     let _ = timeout(mesh::WATCH_TIMEOUT, news).await;
-    with_view(&node, |view| mesh::watch_reply(view, after))
+    with_view(&node, |view| view.read_with(clearance, |view| mesh::watch_reply(view, after)))
 }

@@ -204,7 +204,9 @@ impl Spreader {
         }
         let mut unsharded = dictionary.ranges().skip(dictionary.sharded_ranges()).map(|(range, _)| range);
         let busiest = unsharded.find(|range| share(loads.range(*range).and_then(|it| it.commands_per_second)) > 0.5)?;
-        Some(format!("most of its commands are for {}, which cannot be divided", dictionary.describe_range(busiest)))
+        // Status shows this to every user.
+        let subject = dictionary.with_public_names().describe_range(busiest);
+        Some(format!("most of its commands are for {subject}, which cannot be divided"))
     }
 }
 

@@ -57,6 +57,7 @@ impl View<'_> {
             tls: self.tls,
             skewed_clocks: self.skewed_clocks,
             chronicle: self.chronicle,
+            clearance: super::Clearance::Admin,
         })
     }
 }

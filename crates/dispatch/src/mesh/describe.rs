@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::View;
+use super::{Clearance, View};
 use keyval_control::availability::{Availability, commander_lease_expired};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
@@ -12,6 +12,7 @@ use keyval_control::event_log::RecordedEvent;
 use keyval_control::groups::KeyLayout;
 use keyval_control::spread::ShardCounts;
 use keyval_messages::election::Membership;
+use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::{
     Commander, EventStatus, FeatureLevelStatus, Head, Location, Map, NodeCounts, NodeName, NodeStatus, Nodes,
@@ -21,6 +22,8 @@ use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Slot};
 
 /// The error of a node that has no dictionary yet.
 pub(super) const NO_MESH: &str = "NOMESH this node belongs to no mesh yet; MESH STATUS shows what it is waiting for";
+
+const HIDDEN_TEXT: &str = "(hidden from this user, because it may name keys or clients)";
 
 pub(super) fn availability<'a>(view: &View<'_>, published: &'a Published) -> Availability<'a> {
     Availability::new(published, view.leases.is_some_and(|leases| commander_lease_expired(leases, view.now.instant)))
@@ -368,7 +371,26 @@ pub(super) fn event(view: &View<'_>, recorded: &RecordedEvent) -> EventStatus {
         version: event.version.0,
         node: event.node.map(name),
         ranges: runs(event.ranges.iter().copied()),
-        text: event.text.clone(),
+        text: match view.clearance {
+            Clearance::Restricted if may_name_data(view, event) => HIDDEN_TEXT.to_owned(),
+            _ => event.text.clone(),
+        },
+    }
+}
+
+/// Whether an event's text may name keys, key groups or clients. The text is free and may come from an earlier release, so only the
+/// event's subject can tell.
+fn may_name_data(view: &View<'_>, event: &Event) -> bool {
+    use EventKind as Kind;
+    match event.kind {
+        Kind::SettingChanged | Kind::Noticed => true,
+        Kind::ChainsChanged => match (&event.ranges[..], view.published) {
+            ([range], Some(published)) => published.dictionary.is_group_range(*range),
+            (_, published) => published.is_none(),
+        },
+        Kind::CommanderElected | Kind::CommanderLost | Kind::SeatsChanged | Kind::RangesLost | Kind::ClockSkew => false,
+        Kind::NodeAdmitted | Kind::NodeUp | Kind::NodeSuspect | Kind::NodeLost => false,
+        Kind::NodeRemoved | Kind::NodeDraining => false,
     }
 }
 

@@ -5,8 +5,8 @@ mod groups;
 use std::collections::BTreeSet;
 
 use self::groups::{Membership, WithGroup};
-use super::View;
 use super::describe::{self, NO_MESH, availability, role, standing};
+use super::{Clearance, View};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_control::history::Topic;
@@ -55,7 +55,9 @@ fn explain_target(view: &View<'_>, what: &str) -> Result<WithGroup<Explanation>,
     let locator = dictionary.locator(Database::ZERO);
     let (mut reply, group) = match target(view, dictionary, what)? {
         Target::Range(range) => {
-            (explain_range(view, published, range), dictionary.groups().of_range(range).map(Membership::of_group))
+            let shows_patterns = view.clearance != Clearance::Restricted;
+            let group = dictionary.groups().of_range(range).map(|group| Membership::of_group(group, shows_patterns));
+            (explain_range(view, published, range), group)
         }
         Target::Node(node) => (explain_node(view, published, node), None),
         Target::Keys(keys) => match keys[..] {

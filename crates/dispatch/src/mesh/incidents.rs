@@ -2,24 +2,29 @@
 
 use std::cmp::Reverse;
 
-use super::{View, describe, json_reply, text};
+use super::{Clearance, View, describe, text};
 use keyval_control::backups::describe_time;
 use keyval_control::incidents::{IncidentDetails, IncidentList, IncidentStatus, Reporter};
-use keyval_messages::client::Reply;
 use keyval_messages::events::EventKind;
+use keyval_messages::node::report::Symptom;
 use keyval_messages::status::Problem;
 
 /// Status shows this many losses: failures first, then the largest flushes.
 const MAX_NOTICED_LOSSES: usize = 5;
 
 pub(super) fn list(view: &View<'_>) -> Result<IncidentList, String> {
-    Ok(reporter(view)?.list())
+    let mut list = reporter(view)?.list();
+    list.incidents.iter_mut().for_each(|incident| redact(view, incident));
+    Ok(list)
 }
 
 pub(super) fn details(view: &View<'_>, id: &[u8]) -> Result<IncidentDetails, String> {
     let id: u64 = text(id)?.parse().map_err(|_| "ERR value is not an integer or out of range")?;
     let details = reporter(view)?.details(id, |recorded| describe::event(view, recorded));
-    details.ok_or_else(|| format!("ERR there is no incident {id}; MESH INCIDENTS lists those that are kept"))
+    let mut details =
+        details.ok_or_else(|| format!("ERR there is no incident {id}; MESH INCIDENTS lists those that are kept"))?;
+    redact(view, &mut details.incident);
+    Ok(details)
 }
 
 /// The flushes and the failures that have lost data, if they are open or have ended recently.
@@ -65,16 +70,16 @@ fn loss_notice(incident: &IncidentStatus) -> Problem {
     Problem { code: code.into(), grave: false, what, doing }
 }
 
-/// A reply without the keys and clients of its incidents, for a user who may not read the slow log.
-pub fn without_worst(reply: Reply) -> Reply {
-    let Reply::Bulk(json) = &reply else { return reply };
-    if let Ok(mut list) = serde_json::from_slice::<IncidentList>(json) {
-        list.incidents.iter_mut().for_each(|incident| incident.worst = None);
-        return json_reply(&list);
+/// Removes what the reader may not learn from an incident.
+fn redact(view: &View<'_>, incident: &mut IncidentStatus) {
+    if view.clearance != Clearance::Admin {
+        incident.worst = None;
     }
-    let mut details: IncidentDetails = serde_json::from_slice(json).expect("the reply is a list or one incident");
-    details.incident.worst = None;
-    json_reply(&details)
+    // These texts quote the errors' code, which a script may have made up.
+    if view.clearance == Clearance::Restricted && incident.symptom == Some(Symptom::Errors) {
+        incident.title = "A burst of errors".into();
+        incident.cause = "Far more commands failed than usual.".into();
+    }
 }
 
 fn reporter<'a>(view: &View<'a>) -> Result<Reporter<'a>, String> {

@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
+use crate::visibility::Clearance;
 use keyval_control::backups::{BackupStatus, FullStatus};
 use keyval_control::data_size::DataSize;
 use keyval_control::deprecated::reserved_setting;
@@ -50,7 +51,7 @@ pub use explain::explain;
 #[doc(hidden)]
 pub use groups::{groups_reply, lists_groups};
 #[doc(hidden)]
-pub use incidents::{recent_losses, without_worst};
+pub use incidents::recent_losses;
 #[doc(hidden)]
 pub use memory::{lists_memory, memory_reply};
 #[doc(hidden)]
@@ -105,6 +106,20 @@ pub struct View<'a> {
     pub skewed_clocks: &'a BTreeMap<NodeId, i64>,
     /// The event history.
     pub chronicle: &'a EventLog,
+    /// What the reader may learn. [`View::read_with`] lowers it.
+    pub clearance: Clearance,
+}
+
+impl View<'_> {
+    /// Calls `read` with what a user of this clearance may see. For a restricted user, the dictionary has only the public names of key
+    /// groups, so no reply that is worded from it can have another.
+    pub fn read_with<T>(&self, clearance: Clearance, read: impl FnOnce(&View<'_>) -> T) -> T {
+        let public = self.published.filter(|_| clearance == Clearance::Restricted).map(|published| Published {
+            dictionary: published.dictionary.with_public_names().into(),
+            ..published.clone()
+        });
+        read(&View { published: public.as_ref().or(self.published), clearance, ..*self })
+    }
 }
 
 /// What the caller must do for a `MESH` command.

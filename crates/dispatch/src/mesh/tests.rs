@@ -140,6 +140,7 @@ impl World {
             tls: None,
             skewed_clocks: &self.skewed_clocks,
             chronicle: &self.chronicle,
+            clearance: Clearance::Admin,
         }
     }
 

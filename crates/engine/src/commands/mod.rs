@@ -66,6 +66,7 @@ pub mod tally;
 pub mod transaction;
 mod txn;
 mod usage;
+pub mod visibility;
 mod write_limit;
 
 #[cfg(test)]

@@ -126,10 +126,17 @@ impl<'a, W> Request<'a, W> {
 
     /// What a selector lacks, apart from databases.
     fn denial(&self, selector: &Selector, categories: &[&str]) -> Option<Denial<'a>> {
-        // These commands return the data of any range.
-        let is_allowed = selector.allows_command(self.spec.name, categories, self.args.0.get(1).copied())
-            && (!matches!(self.spec.name, "mesh|follow" | "mesh|log" | "mesh|flushed") || selector.reads_all_keys());
-        if !is_allowed {
+        let allows_as = |categories| selector.allows_command(self.spec.name, categories, self.args.0.get(1).copied());
+        let may_see_reply = match self.spec.name {
+            // These commands return the data of any range.
+            "mesh|follow" | "mesh|log" | "mesh|flushed" => selector.reads_all_keys(),
+            // These return the scripts of all users, which may quote any key.
+            "function|list" | "function|dump" | "script|show" => {
+                reads_all_data(selector) || allows_as(&["admin", "dangerous"])
+            }
+            _ => true,
+        };
+        if !may_see_reply || !allows_as(categories) {
             return Some(Denial::Command(self.spec.name));
         }
         self.denied_key(selector).or_else(|| self.denied_channel(selector))
@@ -199,6 +206,11 @@ impl<'a, W> Request<'a, W> {
             .find(|(_, name)| !selector.allows_channel(name, is_pattern))
             .map(|(index, name)| Denial::Channel(index, name))
     }
+}
+
+/// Whether a selector may read every key of every database.
+pub fn reads_all_data(selector: &Selector) -> bool {
+    selector.reads_all_keys() && (0..).map_while(Database::new).all(|database| selector.allows_database(database))
 }
 
 /// Whether a `SET` has the option `GET`.

@@ -11,6 +11,7 @@ mod whole;
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use keyval_dispatch::acl::KeyFilter;
 use keyval_dispatch::key_walk::{KeyWalk, Step};
 use keyval_dispatch::{Merge, Spec, errors, transaction};
 use keyval_engine::commands::Precedence;
@@ -62,6 +63,8 @@ pub struct Batch {
     muted: VecDeque<u32>,
     /// The last command, while it is unanswered and may have to be planned again.
     whole: Option<Box<WholeCommand>>,
+    /// The position of the last command and its filter, if it lists keys for a restricted user.
+    filter: Option<Box<(u32, KeyFilter)>>,
     pub(crate) pop: Pop,
 }
 
@@ -352,6 +355,16 @@ impl Batch {
         self.muted.extend(place..self.next_place());
     }
 
+    /// Filters the replies to all requests of the command at a position, and accepts no more commands until the batch is done. Does
+    /// nothing if the command has been answered at once.
+    pub fn filter_keys(&mut self, place: u32, filter: KeyFilter) {
+        if place < self.next_place() {
+            self.filter = Some(Box::new((place, filter)));
+            self.is_sealed = true;
+            self.has_open_series = false;
+        }
+    }
+
     /// Adds a command with one request. If it may touch keys of any range, no more commands are accepted until the batch is done.
     /// `is_confined` tells whether a script is expected to use only the keys of its range.
     pub fn add_request(
@@ -456,6 +469,8 @@ impl Batch {
     pub fn take_intercepted(&mut self) -> Option<(transaction::Continuation, Reply)> {
         let slot = self.slots.front_mut().filter(|slot| matches!(slot.state, State::Intercepted(_, Some(_))))?;
         self.held -= std::mem::take(&mut slot.held);
+        // The filter's indexes are those of the head's reply, to which the session now adds its own.
+        self.filter = None;
         let State::Intercepted(continuation, reply) = std::mem::replace(&mut slot.state, State::Waiting) else {
             return None;
         };
@@ -549,7 +564,12 @@ impl Batch {
         {
             transaction::note_relocated(then, part);
         }
-        let reply = reply.into_reply();
+        let mut reply = reply.into_reply();
+        if let Some((filtered, filter)) = self.filter.as_deref()
+            && *filtered == place
+        {
+            filter.apply(&mut reply);
+        }
         let held = reply.footprint();
         slot.held += held;
         self.held += held;
@@ -628,6 +648,7 @@ impl Batch {
             self.written += 1;
         }
         (self.written, self.is_sealed, self.has_open_series) = (0, false, false);
+        self.filter = None;
         self.pop.end_batch();
         self.clear_queued();
         self.requests.clear();

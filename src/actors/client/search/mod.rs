@@ -186,7 +186,12 @@ impl Searcher {
         definitions::catch_up(&self.node).await;
         let dictionary = self.dictionary()?;
         let own = dictionary.indexes().iter().filter(|(database, _)| *database == self.database);
-        Ok(Reply::Set(own.map(|(_, index)| Reply::Bulk(index.name())).collect()))
+        let mut names = Vec::new();
+        for (_, index) in own {
+            let definition = self.node.search_cache.definition(&dictionary, index).map_err(|error| refusal(&error))?;
+            names.extend(self.permissions.sees(&definition).then(|| Reply::Bulk(index.name())));
+        }
+        Ok(Reply::Set(names))
     }
 
     async fn tag_values(&self, name: &[u8], arguments: &[Bytes]) -> Result<Reply, Reply> {

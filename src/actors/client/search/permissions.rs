@@ -23,6 +23,12 @@ pub struct Permissions {
 }
 
 impl Permissions {
+    /// Whether the user has access to all keys of an index, so that it may learn the index's name.
+    pub(super) fn sees(&self, index: &Definition) -> bool {
+        let mut selectors = self.user.selectors().filter(|selector| selector.allows_database(self.database));
+        selectors.any(|it| index.prefixes().iter().all(|prefix| it.allows_prefix(prefix, KeyAccess::default())))
+    }
+
     pub(super) fn check(&self, indexes: &[&Definition], access: KeyAccess) -> Result<(), Reply> {
         if self.user.is_unrestricted() {
             return Ok(());

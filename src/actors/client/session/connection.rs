@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keyval_acl::User;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_dispatch::view::{ConnectionState, PortKind, View};
@@ -25,6 +26,8 @@ use crate::actors::state::view::view_for;
 #[derive(Clone)]
 pub struct Connection {
     pub(super) state: ConnectionState,
+    /// The connection's user, unless it may do everything. It sees only the keys and channels that it has access to.
+    pub(super) restricted_user: Option<Arc<User>>,
     pub(super) endpoint: Endpoint,
     pub(super) handshake: sentinel::Handshake,
     /// Whether the client's first command was `hello`, spelled so.
@@ -52,6 +55,7 @@ impl Connection {
         let state = ConnectionState::new(client.id, true);
         Self {
             state,
+            restricted_user: None,
             endpoint: client.endpoint,
             handshake: sentinel::Handshake::default(),
             opens_in_lower_case: false,

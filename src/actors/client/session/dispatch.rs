@@ -89,6 +89,10 @@ impl Session {
             }
             return self.blocking.start(&mut self.core, &mut self.listening, spec, arguments, timeout, context);
         }
+        let filter = self.core.connection.restricted_user.as_ref().and_then(|user| {
+            let filter = acl::KeyFilter::new(user, spec, self.core.connection.database(), &self.transaction)?;
+            Some((self.core.pipeline.batch.next_place(), filter))
+        });
         match spec.work {
             _ if self.transaction.queues(spec) => self.on_transaction(spec, arguments),
             Work::Transaction(_) => self.on_transaction(spec, arguments),
@@ -103,9 +107,7 @@ impl Session {
                 self.core.reply(Reply::ok());
             }
             Work::Mesh => on_mesh(&mut self.core, &self.login, &arguments, context),
-            Work::PubSub(command) => {
-                self.listening.run(&mut self.core, &self.login, &self.input, command, arguments, context)
-            }
+            Work::PubSub(_) => self.listening.run(&mut self.core, &self.login, &self.input, spec, arguments, context),
             Work::Scripting(handler) => scripting::run(&mut self.core, handler, arguments, context),
             Work::Connection(_) if runs_alone(spec) => server::run_alone(&mut self.core, spec, arguments, context),
             Work::Connection(_)
@@ -114,6 +116,9 @@ impl Session {
                 self.core.pipeline.batch.defer(self.core.connection.protocol(), spec, arguments);
             }
             Work::Connection(_) | Work::Subcommands => self.on_connection(spec, &arguments, context),
+        }
+        if let Some((place, filter)) = filter {
+            self.core.pipeline.batch.filter_keys(place, filter);
         }
     }
 
@@ -132,9 +137,7 @@ impl Session {
         self.begin_command(spec, &arguments);
         self.core.connection.command = spec.name;
         match spec.work {
-            Work::PubSub(command) => {
-                self.listening.run(&mut self.core, &self.login, &self.input, command, arguments, context)
-            }
+            Work::PubSub(_) => self.listening.run(&mut self.core, &self.login, &self.input, spec, arguments, context),
             _ => self.on_connection(spec, &arguments, context),
         }
         self.after_dispatch();
@@ -164,9 +167,7 @@ impl Session {
         if spec.name == "time" {
             return time_reply(self.core.node.environment.wall_us());
         }
-        if let Work::PubSub(command) = spec.work
-            && let Some(reply) = pubsub::query(&self.core, command, arguments)
-        {
+        if let Some(reply) = pubsub::query(&self.core, spec, arguments) {
             return reply;
         }
         if let Some(reply) = discovery::overriding_reply(&self.core, spec) {

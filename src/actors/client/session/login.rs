@@ -14,7 +14,7 @@ use keyval_acl::{User, Users};
 use keyval_dispatch::{Flags, Spec, Work, acl, errors, mesh, resolve, with_categories_of};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::{caller_argument, with_reads_request};
-use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_engine::commands::{Args, Call, arg_list, visibility};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::Topic;
 use keyval_messages::response::code_of;
@@ -113,7 +113,7 @@ impl Login {
     }
 
     /// Copies the connection's user from its dictionary snapshot. Returns whether the user exists; a missing user may do nothing.
-    fn copy_user(&mut self, node: &Node, connection: &Connection) -> bool {
+    fn copy_user(&mut self, node: &Node, connection: &mut Connection) -> bool {
         let users = connection.published.as_ref().map(|it| it.dictionary.users.clone()).unwrap_or_default();
         let name = connection.state.user_name();
         let found = if self.is_internal { Users::default().get(name, None) } else { users.get(name, node.password()) };
@@ -121,6 +121,7 @@ impl Login {
         self.restrictions = (!self.user.is_unrestricted()).then(|| node.users.permissions(name, &self.user));
         let is_read_only = connection.published.as_ref().is_some_and(|it| it.dictionary.operations().is_read_only());
         self.is_read_only = is_read_only && !self.is_mirror;
+        connection.restricted_user = self.restrictions.is_some().then(|| self.user.clone());
         found.is_some()
     }
 
@@ -190,7 +191,7 @@ impl Login {
     /// Loads the permissions of the user that `AUTH`, `HELLO` or `RESET` has just selected.
     pub(super) fn switch_user(&mut self, core: &mut Core) {
         self.is_mirror = false;
-        self.copy_user(&core.node, &core.connection);
+        self.copy_user(&core.node, &mut core.connection);
     }
 
     /// Exempts the session from `read_only`, until it logs in again.
@@ -297,6 +298,7 @@ impl Session {
                     return Err(acl::denied_at_exec(denial));
                 }
                 acl::check_patterns(&self.login.user, spec, Args(&args), database)?;
+                visibility::check_nested(&self.login.user, spec.name, database)?;
             }
             self.mark_script(spec, arguments);
             Ok(())

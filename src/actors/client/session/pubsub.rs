@@ -16,7 +16,7 @@ use keyval_dispatch::client_control::ReplyMode;
 use keyval_dispatch::pubsub::tracking::{self, Mode, Tracking};
 use keyval_dispatch::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
 use keyval_dispatch::{Spec, Work, admit, errors};
-use keyval_engine::commands::{ArgList, Precedence};
+use keyval_engine::commands::{ArgList, Precedence, visibility};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
 use keyval_resp::borrow_arguments;
@@ -67,10 +67,11 @@ impl Listening {
         core: &mut Core,
         login: &Login,
         input: &Input,
-        command: Command,
+        spec: &Spec,
         arguments: CommandArgsVec,
         context: &mut Context,
     ) {
+        let Work::PubSub(command) = spec.work else { unreachable!("{} is no pub/sub command", spec.name) };
         if core.connection.published.is_none() {
             return core.reply(errors::joining());
         }
@@ -87,7 +88,7 @@ impl Listening {
             }
             Command::Publish { .. } if core.pipeline.batch.refuses(Precedence::Signal) => Err(errors::behind_refused()),
             Command::Publish { is_sharded } => publish(core, is_sharded, arguments, context),
-            Command::Query(_) => return core.reply(query(core, command, &arguments).expect("it is a query")),
+            Command::Query(_) => return core.reply(query(core, spec, &arguments).expect("it is a query")),
             Command::Tracking => self.configure_tracking(core, &arguments, context),
             Command::Monitor => return self.start_monitoring(core, context),
         };
@@ -253,10 +254,14 @@ impl Listening {
 
 /// Answers a `PUBSUB` query; `None` for any other command. The cluster port reports only this node, because cluster clients add
 /// up the replies of all nodes.
-pub(super) fn query(core: &Core, command: Command, arguments: &[Bytes]) -> Option<Reply> {
-    let Command::Query(query) = command else { return None };
+pub(super) fn query(core: &Core, spec: &Spec, arguments: &[Bytes]) -> Option<Reply> {
+    let Work::PubSub(Command::Query(query)) = spec.work else { return None };
     let scope = if core.connection.forwards() { Scope::Mesh } else { Scope::Node };
-    Some(core.node.pubsub.with(|broker, _| query(broker, scope, arguments)))
+    let mut reply = core.node.pubsub.with(|broker, _| query(broker, scope, arguments));
+    if let Some(user) = &core.connection.restricted_user {
+        visibility::filter_channels(user, spec.name, &mut reply);
+    }
+    Some(reply)
 }
 
 /// Whether the next command has arrived, and is certain to reach [`Listening::change_subscriptions`].
@@ -304,6 +309,18 @@ fn encode(core: &mut Core, mut pushes: Vec<Push>) {
     if core.connection.state.tracking.as_ref().is_some_and(|tracking| tracking.mode != Mode::Broadcast) {
         // A change during a script invalidates a key that was tracked before, and again as one that the script has read.
         pushes.dedup_by(|next, previous| matches!(next, Push::Invalidate(_)) && next == previous);
+    }
+    if let Some(user) = &core.connection.restricted_user {
+        // In the other modes, the client has read the keys, and must drop them even if it has lost access since.
+        let is_broadcast = core.connection.state.tracking.as_ref().is_some_and(|it| it.mode == Mode::Broadcast);
+        pushes.retain_mut(|push| match push {
+            Push::Message(publication, _) => visibility::sees_message(user, publication),
+            Push::Invalidate(Some(keys)) if is_broadcast => {
+                keys.retain(|key| visibility::sees_key(user, key, None));
+                !keys.is_empty()
+            }
+            _ => true,
+        });
     }
     for push in pushes {
         match (push, core.connection.state.tracking.as_ref().map(|tracking| tracking.redirect)) {

@@ -127,7 +127,7 @@ pub async fn search(caller: Caller, search: Query<Search>) -> ApiResult<Json<Fou
     for _ in 0..MAX_SCAN_STEPS {
         let Some(cursor) = next.as_ref().filter(|_| names.len() < KEYS_PER_SEARCH) else { break };
         let (cursor, step) = session::scan_step(session.call(search.scan_command(cursor)).await?)?;
-        // Unlike SCAN, the console hides the names of keys that the user has no access to.
+        // A selector may give access to a key without allowing the `TYPE` that describes it.
         names.extend(step.into_iter().filter(|name| caller.may(&command!["TYPE", name], database)));
         next = cursor;
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use keyval_dispatch::statistics::CommandStats;
+use keyval_dispatch::statistics::{CommandStats, public_error_counts};
 use keyval_dispatch::view::NodeStats;
 
 use super::output::{Histogram, Output};
@@ -14,7 +14,7 @@ const BOUNDS_US: [u64; 15] =
     [4, 16, 64, 128, 256, 512, 1 << 10, 1 << 11, 1 << 12, 1 << 13, 1 << 14, 1 << 16, 1 << 18, 1 << 20, 1 << 22];
 
 pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Result {
-    let errors = facts.errors.iter().map(|(code, count)| (code.as_str(), *count));
+    let errors = public_error_counts(&facts.errors).into_iter();
     out.counter("commands", "Commands received from clients.", facts.commands)?;
     out.counters("errors", "Error replies sent to clients.", "code", errors)?;
     out.counter("keyspace_hits", "Reads that found their key.", facts.hits)?;

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use keyval_control::groups::GroupReport;
-use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, RuleState};
+use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, RuleState, public_name};
+use keyval_types::RangeId;
 
 use super::output::Output;
 use crate::actors::control::groups::last_report;
@@ -19,8 +20,10 @@ pub fn encode(out: &mut Output<'_>, node: &Node) -> fmt::Result {
     out.gauges("groups", "Key groups, by origin and state.", counts(published.dictionary.groups()))?;
     let report = last_report(node);
     let groups = report.as_ref().map_or(&[][..], |report| &report.groups[..]);
+    let labels: Vec<String> = groups.iter().map(|group| public_name(&group.name, RangeId(group.range))).collect();
     let mut each = |name: &str, help: &str, value: fn(&GroupReport) -> Option<f64>| {
-        out.gauges(name, help, groups.iter().filter_map(|it| Some(([("group", it.name.as_str())], value(it)?))))
+        let labelled = labels.iter().zip(groups);
+        out.gauges(name, help, labelled.filter_map(|(label, it)| Some(([("group", label.as_str())], value(it)?))))
     };
     each("group_keys", "Keys in a key group's range.", |group| Some(group.keys? as f64))?;
     each("group_bytes", "Estimated size of a key group.", |group| Some(group.bytes? as f64))?;

@@ -1,6 +1,7 @@
 //! The node's metrics in the Prometheus text format.
 //!
-//! The counters live with the workers that update them. A scrape reads them once, and encodes them.
+//! The counters live with the workers that update them. A scrape reads them once, and encodes them. A scrape needs no login, so no label may
+//! come from keys, clients or scripts.
 
 mod backups;
 mod commands;

@@ -19,9 +19,9 @@ pub async fn memory_report(node: &Node) -> Result<MemoryReport, String> {
     Ok(MemoryReport::new(dictionary, node.effective_settings().memory.policy, names.zip(usage)))
 }
 
-/// The rules with this node's figures alone, which are about a second old at most.
+/// The rules with this node's figures alone, which are about a second old at most. Groups have their public names.
 pub fn own_memory_report(node: &Node) -> Option<MemoryReport> {
     let (published, usage) = (node.published()?, lock(&node.groups.scope_usage).clone());
     let own = [(node.me.name.as_str(), Some(&usage[..]))];
-    Some(MemoryReport::new(&published.dictionary, node.effective_settings().memory.policy, own))
+    Some(MemoryReport::new(&published.dictionary.with_public_names(), node.effective_settings().memory.policy, own))
 }

@@ -13,6 +13,7 @@ use keyval_dispatch::view::ConnectionState;
 use keyval_dispatch::{Flags, IndexAccess, Spec, Work, acl, errors, find, with_categories_of};
 use keyval_engine::commands::Args;
 use keyval_engine::commands::scripting::{Server, Sha};
+use keyval_engine::commands::visibility::filter_channels;
 use keyval_messages::activity::escape;
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::{Script, Scripts};
@@ -137,7 +138,11 @@ impl Server for ScriptServer {
         }
         match spec.work {
             Work::PubSub(Command::Query(query)) => {
-                Some(self.node.pubsub.with(|broker, _| query(broker, Scope::Mesh, &arguments)))
+                let mut reply = self.node.pubsub.with(|broker, _| query(broker, Scope::Mesh, &arguments));
+                if let Some((_, user)) = caller {
+                    filter_channels(user, spec.name, &mut reply);
+                }
+                Some(reply)
             }
             Work::Connection(_) if spec.name == "ft.info" => {
                 let user = caller.map(|(_, user)| user);
@@ -148,6 +153,7 @@ impl Server for ScriptServer {
                 let view = view_for(&self.node, spec, 0, Endpoint::Client, self.node.observed().as_ref());
                 let mut state = ConnectionState::new(0, false);
                 state.database = database;
+                state.user = caller.map(|(name, _)| Bytes::copy_from_slice(name));
                 let outcome = self.node.run_command(&mut state, (&view, None), spec, &arguments);
                 // A script may run several times, and an action could not be rolled back.
                 outcome.action.is_none().then_some(outcome.reply)

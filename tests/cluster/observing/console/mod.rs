@@ -41,11 +41,11 @@ fn run(mesh: &Mesh, lines: &[&str]) {
 }
 
 #[derive(Debug)]
-struct Response {
-    status: u16,
+pub struct Response {
+    pub status: u16,
     /// In lower case.
     head: String,
-    body: String,
+    pub body: String,
 }
 
 impl Response {
@@ -64,13 +64,13 @@ impl Response {
 
 /// An HTTP client that sends exactly the headers that it is given.
 #[derive(Clone)]
-struct Http {
+pub struct Http {
     address: String,
     headers: String,
 }
 
 impl Http {
-    fn of(mesh: &Mesh, node: usize) -> Self {
+    pub fn of(mesh: &Mesh, node: usize) -> Self {
         Self { address: mesh.nodes[node].console.clone(), headers: String::new() }
     }
 
@@ -78,15 +78,15 @@ impl Http {
         Self { address: self.address.clone(), headers: format!("{}{header}\r\n", self.headers) }
     }
 
-    fn logged_in(&self, credentials: &str) -> Self {
+    pub fn logged_in(&self, credentials: &str) -> Self {
         self.with(&format!("Authorization: Basic {}", STANDARD.encode(credentials)))
     }
 
-    fn get(&self, path: &str) -> Response {
+    pub fn get(&self, path: &str) -> Response {
         self.send("GET", path, "")
     }
 
-    fn post(&self, path: &str, body: &Value) -> Response {
+    pub fn post(&self, path: &str, body: &Value) -> Response {
         self.with("Content-Type: application/json").send("POST", path, &body.to_string())
     }
 

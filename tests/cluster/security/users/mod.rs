@@ -1,6 +1,7 @@
 //! Users on real nodes: they hold everywhere, changes reach open connections, and logins are guarded.
 
 mod every_path;
+mod hidden_names;
 mod logins;
 mod rotation;
 

@@ -31,6 +31,12 @@ impl Dictionary {
         &self.groups
     }
 
+    /// A copy for the reports that anyone may read, in which no name or reason of a group comes from its keys.
+    #[must_use]
+    pub fn with_public_names(&self) -> Self {
+        Self { groups: Arc::new(self.groups.with_public_names()), ..self.clone() }
+    }
+
     /// The figures by which ranges are placed.
     pub(crate) fn footprints(&self) -> &Arc<Footprints> {
         &self.footprints

@@ -43,9 +43,14 @@ impl Membership {
         Some(membership)
     }
 
-    /// A group with all its rules.
-    pub fn of_group(group: &Group) -> Self {
-        Self::new(group, &group.rules)
+    /// A group with the state of all its rules.
+    pub fn of_group(group: &Group, shows_patterns: bool) -> Self {
+        let mut membership = Self::new(group, &group.rules);
+        if !shows_patterns {
+            membership.pattern.clear();
+            membership.lines.truncate(1);
+        }
+        membership
     }
 
     fn new(group: &Group, rules: &[Rule]) -> Self {

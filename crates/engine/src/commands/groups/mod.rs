@@ -21,7 +21,7 @@ mod scan;
 pub use fence::Fence;
 pub use keyval_keymap::{
     Group, GroupOrigin, GroupTable, Locator, MAX_GROUPS, PIN_GROUP, Pattern, Place, Rule, RuleState, ShardMap,
-    group_range,
+    group_range, public_name,
 };
 pub use listing::Listing;
 pub use local_move::{LocalMoves, MoveOutcome, for_each_named_key};

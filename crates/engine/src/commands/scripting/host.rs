@@ -9,7 +9,9 @@ use super::reads::Reads;
 use super::{Scripting, time_reply};
 use crate::commands::permissions::{self, Request};
 use crate::commands::tally::{Observation, ScriptCalls};
-use crate::commands::{Args, Call, CallRules, CommandSpec, DataCommand, Flags, Refusal, Txn, database_number};
+use crate::commands::{
+    Args, Call, CallRules, CommandSpec, DataCommand, Flags, Refusal, Txn, database_number, visibility,
+};
 
 /// The commands of a connection or a node. The [`Server`](super::Server) answers those that scripts may call.
 const SERVER_COMMANDS: &[&str] = &[
@@ -123,6 +125,7 @@ impl<'t, 'a> TxnHost<'t, 'a> {
             let database = self.txn.pinned_database().unwrap_or_default();
             permissions::check_sort_patterns(&caller.user, call, database)
                 .map_err(|text| Declined::Reply(Reply::error(text)))?;
+            visibility::check_nested(&caller.user, call.command.name, database).map_err(Declined::Reply)?;
         }
         if self.txn.is_exceeded_by(call) { Err(Declined::Escapes) } else { Ok(call) }
     }
@@ -148,6 +151,18 @@ impl<'t, 'a> TxnHost<'t, 'a> {
         if let Some(server) = self.txn.scripting().and_then(|scripting| scripting.server.as_ref()) {
             server.note_flush(database, self.caller.map(|caller| &caller.name[..]));
         }
+    }
+
+    /// A call's reply without the keys that the caller has no access to.
+    #[inline]
+    fn filter_keys(&self, call: Call<'_>, mut reply: Reply) -> Reply {
+        if let Some(Caller { user, .. }) = self.caller {
+            let database = self.txn.pinned_database().unwrap_or_default();
+            if visibility::needs_filter(user, call.command.name, database) {
+                visibility::filter_keys(user, database, &mut reply);
+            }
+        }
+        reply
     }
 
     /// Counts a call that has run, and shows it to monitors.
@@ -229,7 +244,7 @@ impl Host for TxnHost<'_, '_> {
         if let Some(remote) = self.txn.remote() {
             let reply = remote.call(call, self.txn.pinned_database().unwrap_or_default(), self.checks_memory);
             self.checks_memory &= !call.command.flags.has(Flags::WRITE);
-            return reply.ok_or(Stop::Host);
+            return reply.map(|reply| self.filter_keys(call, reply)).ok_or(Stop::Host);
         }
         let start = self.txn.savepoint();
         let reply = self.txn.run(call);
@@ -243,7 +258,7 @@ impl Host for TxnHost<'_, '_> {
             // Refusing a later write would leave the script half applied.
             self.txn.set_rules(CallRules { out_of_memory: None, ..self.txn.rules() });
         }
-        Ok(reply)
+        Ok(self.filter_keys(call, reply))
     }
 
     fn pause(&mut self) -> Result<(), Stop> {

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyval_engine::commands::errors;
+use keyval_engine::commands::groups::public_name;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::FullNodes;
@@ -413,7 +414,7 @@ fn out_of_memory(node: NodeId, quota: Quota, shared: &StoreContext) -> Reply {
         Quota::Scope(Scope::Database(database)) => format!("database {database}"),
         Quota::Scope(Scope::Group(range)) => {
             let group = shared.env.mesh.dictionary().and_then(|dictionary| dictionary.groups().of_range(range));
-            format!("group {}", group.map_or("", |group| group.name.as_str()))
+            format!("group {}", group.map(|group| public_name(&group.name, range)).unwrap_or_default())
         }
     };
     errors::scope_out_of_memory(&scope, &node)
