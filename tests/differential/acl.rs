@@ -29,7 +29,7 @@ const SPECIAL: &str = "SET 1 v GET,SET a v NX,GET a,BITFIELD 1 GET u8 0,BITFIELD
 const UNCOMPARED: [&str; 3] = ["copy", "flushall", "select"];
 
 /// Unlike in Valkey, a user that is no administrator needs all keys for these (docs/differences/acl.md).
-const NEED_ALL_KEYS: &[&str] = &["function|list", "function|dump", "script|show"];
+const NEED_ALL_KEYS: &[&str] = &["function|list", "function|dump", "script|show", "flushdb", "swapdb"];
 
 fn shared_commands() -> impl Iterator<Item = &'static Spec> {
     let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_control::election::Published;
+pub(super) use keyval_engine::commands::permissions::SWITCH_CHANNEL;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
 use keyval_messages::pubsub::Publication;
@@ -30,8 +31,6 @@ pub use table::{is_discovery, lists_replicas};
 use super::action::{CommandOutcome, ServerAction};
 use super::cluster::{host_and_port, node_hex};
 use super::view::View;
-
-pub(super) const SWITCH_CHANNEL: &str = "+switch-master";
 
 /// Whether `sentinel.open_discovery` is set.
 pub(crate) fn is_open(view: &View) -> bool {

@@ -11,6 +11,12 @@ use super::table::INDEX;
 use super::{Args, COMMANDS, Call, CommandSpec, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys};
 use keyval_resp as resp;
 
+/// The categories of an administrator's command.
+const ADMIN: &[&str] = &["admin", "dangerous"];
+
+/// Sentinel clients connect and log in to the address in a message on this channel.
+pub const SWITCH_CHANNEL: &str = "+switch-master";
+
 /// What a user lacks permission for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denial<'a> {
@@ -127,16 +133,16 @@ impl<'a, W> Request<'a, W> {
     /// What a selector lacks, apart from databases.
     fn denial(&self, selector: &Selector, categories: &[&str]) -> Option<Denial<'a>> {
         let allows_as = |categories| selector.allows_command(self.spec.name, categories, self.args.0.get(1).copied());
-        let may_see_reply = match self.spec.name {
+        // Some commands reach keys that their arguments do not name.
+        let has_reach = match self.spec.name {
             // These commands return the data of any range.
             "mesh|follow" | "mesh|log" | "mesh|flushed" => selector.reads_all_keys(),
             // These return the scripts of all users, which may quote any key.
-            "function|list" | "function|dump" | "script|show" => {
-                reads_all_data(selector) || allows_as(&["admin", "dangerous"])
-            }
+            "function|list" | "function|dump" | "script|show" => reads_all_data(selector) || allows_as(ADMIN),
+            "flushall" | "flushdb" | "swapdb" => selector.allows_prefix(b"", KeyAccess::WRITE) || allows_as(ADMIN),
             _ => true,
         };
-        if !may_see_reply || !allows_as(categories) {
+        if !has_reach || !allows_as(categories) {
             return Some(Denial::Command(self.spec.name));
         }
         self.denied_key(selector).or_else(|| self.denied_channel(selector))
@@ -202,9 +208,12 @@ impl<'a, W> Request<'a, W> {
             _ => return None,
         };
         let mut channels = self.args.0.iter().copied().enumerate().skip(1).take(count);
-        channels
-            .find(|(_, name)| !selector.allows_channel(name, is_pattern))
-            .map(|(index, name)| Denial::Channel(index, name))
+        let redirects_clients = |name: &[u8]| self.spec.name == "publish" && name == SWITCH_CHANNEL.as_bytes();
+        let is_denied = |name: &[u8]| {
+            !selector.allows_channel(name, is_pattern)
+                || redirects_clients(name) && !selector.allows_command("", ADMIN, None)
+        };
+        channels.find(|(_, name)| is_denied(name)).map(|(index, name)| Denial::Channel(index, name))
     }
 }
 

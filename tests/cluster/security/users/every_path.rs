@@ -117,3 +117,29 @@ fn long_scripts_functions_and_pinned_databases_keep_the_rules() {
     }
     expect(&mut admin, "GET x{t}", "nil");
 }
+
+#[test]
+fn a_user_with_some_keys_flushes_only_if_a_rule_names_the_command() {
+    let mesh = mesh_of(Plan::of(1, 1), 1);
+    let mut admin = connect(&mesh, 0);
+    expect(&mut admin, "ACL SETUSER app on >p ~own* +@write +@scripting", "OK");
+    expect(&mut admin, "SET other 1", "OK");
+    let mut app = log_in(&mesh, 0, "app p");
+    ["FLUSHALL", "FLUSHDB", "SWAPDB 1 2"].iter().for_each(|line| expect(&mut app, line, "NOPERM"));
+    expect(&mut app, "EVAL return(redis.pcall('flushall')) 0", "ERR ACL failure");
+    expect(&mut admin, "GET other", "1");
+    expect(&mut admin, "ACL SETUSER app +flushdb", "OK");
+    expect(&mut app, "FLUSHDB", "OK");
+}
+
+#[test]
+fn only_an_administrator_redirects_sentinel_clients() {
+    let mesh = mesh_of(Plan::of(1, 1), 1);
+    let mut admin = connect(&mesh, 0);
+    expect(&mut admin, "ACL SETUSER app on >p ~* &* +@all -@admin +publish", "OK");
+    let mut app = log_in(&mesh, 0, "app p");
+    expect(&mut app, "PUBLISH +switch-master elsewhere", "NOPERM");
+    expect(&mut app, "EVAL return(redis.pcall('publish','+switch-master','elsewhere')) 0", "ERR ACL failure");
+    expect(&mut app, "SUBSCRIBE +switch-master", "subscribe");
+    expect(&mut admin, "PUBLISH +switch-master planned", "1");
+}
