@@ -249,6 +249,7 @@ mod tests {
             tls: None,
             skewed_clocks: &Default::default(),
             chronicle: &chronicle,
+            clearance: keyval_dispatch::acl::Clearance::Admin,
         };
         (mesh::status(&view), mesh::nodes(&view))
     }

@@ -6,13 +6,12 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use keyval_types::FeatureLevel;
 use tempfile::TempDir;
 
 use super::*;
 use crate::mesh::wait_for_room;
 use crate::support::namespace::Namespace;
-use crate::upgrades::releases::Release;
+use crate::upgrades::releases::V0_7;
 
 const PROTECTED: &str = "KEYVAL__CLIENT__PROTECTED";
 const JOIN: &str = "KEYVAL__MESH__JOIN";
@@ -212,7 +211,7 @@ fn the_image_serves_only_private_addresses_on_every_port() {
 #[ignore = "upgrade: make test-long"]
 fn a_mesh_of_0_7_0_across_hosts_without_a_secret_is_upgraded_node_by_node_and_then_admits_no_stranger() {
     let Some([home, other]) = hosts() else { return };
-    let old = Release { version: "0.7.0", level: FeatureLevel::SLOW_DISKS }.binary();
+    let old = V0_7.binary();
     let join = [(JOIN, "10.9.0.1")];
     let mut nodes = [
         Node::start_with(&old, &home, 0, &[]),

@@ -142,12 +142,12 @@ fn there(drones: &[Drone], flags: &[bool]) -> Vec<Drone> {
 
 fn check(drones: &[Drone], factor: usize, plan: &[Vec<NodeId>]) -> Result<(), TestCaseError> {
     let copies = factor.min(drones.len());
-    let zones = Zones::of(drones, copies);
+    let domains = Domains::of(drones, copies);
     for holders in plan {
         prop_assert_eq!(holders.len(), copies);
-        for zone in 0..=zones.of.iter().copied().max().unwrap_or(0) {
-            let inside = drones.iter().zip(&zones.of).filter(|(d, z)| **z == zone && holders.contains(&d.node));
-            prop_assert!(inside.count() <= zones.copies, "too close: {:?}", holders);
+        for zone in &domains.zones {
+            let inside = zone.iter().flatten().filter(|drone| holders.contains(&drones[**drone].node));
+            prop_assert!(inside.count() <= domains.zone_copies, "too close: {:?}", holders);
         }
         let mut distinct = holders.clone();
         distinct.sort();
@@ -155,7 +155,7 @@ fn check(drones: &[Drone], factor: usize, plan: &[Vec<NodeId>]) -> Result<(), Te
         prop_assert_eq!(distinct.len(), copies);
     }
     let none = vec![0; drones.len()];
-    let quotas = Quotas::new(&Weights::of(drones), &zones, copies, plan.len(), &none, &none);
+    let quotas = Quotas::new(&Weights::of(drones), &domains, copies, plan.len(), &none, &none);
     for (index, drone) in drones.iter().enumerate() {
         for (what, has, share) in [
             ("holds", held(plan, drone.node), quotas.held[index]),

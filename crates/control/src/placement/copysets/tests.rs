@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use crate::placement::quotas::Zones;
+use crate::placement::domains::Domains;
 use crate::placement::{CurrentReplicas, Drone};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,16 +61,18 @@ impl Mesh {
     fn assert_even(&self, context: &str) {
         let drones = sorted(&self.drones);
         let factor = self.factor.min(drones.len());
-        let zones = Zones::of(&drones, factor);
-        let (held, headed) = Bounds::of_drones(&Weights::of(&drones), &zones, factor, self.chains.len());
+        let domains = Domains::of(&drones, factor);
+        let (held, headed) = Bounds::of_drones(&Weights::of(&drones), &domains, factor, self.chains.len());
         let mut counts = vec![(0, 0); drones.len()];
         for chain in &self.chains {
             let index = |node: &NodeId| drones.binary_search_by_key(node, |drone| drone.node).expect("a drone");
             let replicas: BTreeSet<usize> = chain.iter().map(index).collect();
             assert_eq!(replicas.len(), factor, "{context}: {chain:?}");
+            for zone in &domains.zones {
+                let in_zone = zone.iter().flatten().filter(|drone| replicas.contains(drone));
+                assert!(in_zone.count() <= domains.zone_copies, "{context}: {chain:?}");
+            }
             for replica in &replicas {
-                let in_zone = replicas.iter().filter(|other| zones.of[**other] == zones.of[*replica]);
-                assert!(in_zone.count() <= zones.copies, "{context}: {chain:?}");
                 counts[*replica].0 += 1;
             }
             counts[index(&chain[0])].1 += 1;
