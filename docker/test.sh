@@ -62,7 +62,11 @@ until_true() {
     done
 }
 
-ctl() { compose exec -T founder keyval ctl "$@"; }
+# Not through Compose, which takes so much CPU for each call that polling would slow the moves down.
+ctl() {
+    local label=label=com.docker.compose
+    docker exec "$(docker ps -q -f "$label.project=$project" -f "$label.service=founder")" keyval ctl "$@"
+}
 
 # One inline command to the published plain door, from outside the containers; prints the reply's lines.
 ask() {
