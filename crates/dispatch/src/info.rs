@@ -5,15 +5,14 @@ use std::fmt::Write;
 use bytes::Bytes;
 
 use super::action::CommandOutcome;
+use super::clearance::{Clearance, public_error_counts};
 use super::cluster::host_and_port;
 use super::cluster::roles::{Roles, endpoint};
 use super::figures::{ClientTotals, Figures};
 use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
-use super::statistics::public_error_counts;
 use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, View};
-use super::visibility::Clearance;
 use keyval_control::data_size::DataSize;
 use keyval_control::memory_rules::Scope;
 use keyval_engine::commands::groups::public_name;

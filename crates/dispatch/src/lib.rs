@@ -15,6 +15,7 @@ mod about;
 pub mod acl;
 mod action;
 pub mod blocking;
+mod clearance;
 pub mod client_control;
 mod client_filter;
 #[doc(hidden)]
@@ -32,6 +33,7 @@ pub mod figures;
 mod help;
 mod info;
 mod json;
+mod key_filter;
 pub mod key_walk;
 #[doc(hidden)]
 pub mod keyspace_census;
@@ -61,7 +63,6 @@ pub mod topology;
 pub mod transaction;
 mod usage;
 pub mod view;
-mod visibility;
 mod wait;
 mod work;
 

@@ -27,7 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::visibility::Clearance;
+use crate::clearance::Clearance;
 use keyval_control::backups::{BackupStatus, FullStatus};
 use keyval_control::data_size::DataSize;
 use keyval_control::deprecated::reserved_setting;
@@ -56,7 +56,6 @@ pub use incidents::recent_losses;
 pub use memory::{lists_memory, memory_reply};
 #[doc(hidden)]
 pub use problems::problems;
-#[doc(hidden)]
 pub use removal::{MapReplicas, drain_warning, drop_warning};
 pub use reports::{MAX_REPORT_ENTRIES, count_and_rescan, report_count, reports_reply};
 #[doc(hidden)]

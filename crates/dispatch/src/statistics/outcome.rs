@@ -1,17 +1,11 @@
 //! Classifies a reply, and measures the sizes of requests and replies.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keyval_engine::commands::signal::error_text;
 use keyval_messages::client::Reply;
 use keyval_messages::response::ErrorCode;
 
 use super::CommandId;
-
-/// The error codes of keyval itself, besides `ERR`.
-const OWN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT DENIED EXECABORT INVALIDOBJ MOVED NOAUTH NOGOODSLAVE \
-    NOGROUP NOMESH NOPERM NOPROTO NOQUORUM NOSCRIPT NOTBUSY OOM READONLY REFUSED TRYAGAIN UNBLOCKED UNCERTAIN WRONGPASS WRONGTYPE";
 
 /// A command that is refused after this long has waited, as for a failover. Its time must not be lost.
 const MIN_WAIT_NS: u64 = 250_000_000;
@@ -75,15 +69,6 @@ pub fn error_code(text: &str) -> &str {
     let code = text.split(' ').next().unwrap_or_default();
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-';
     if (1..=MAX_CODE_BYTES).contains(&code.len()) && code.bytes().all(is_plain) { code } else { "ERR" }
-}
-
-/// The counts of errors without the codes that scripts have made up, which may quote data. Those count as `ERR`.
-pub fn public_error_counts(errors: &BTreeMap<String, u64>) -> BTreeMap<&str, u64> {
-    let mut counts = BTreeMap::new();
-    for (code, count) in errors {
-        *counts.entry(OWN_CODES.split(' ').find(|own| own == code).unwrap_or("ERR")).or_default() += count;
-    }
-    counts
 }
 
 /// The size of a command as a RESP array.

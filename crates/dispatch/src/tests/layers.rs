@@ -11,14 +11,14 @@ const LAYERS: &[&str] = &[
     // Plain data.
     "state", "measurements", "view", "figures", "action", "work", "spec",
     // What the families share.
-    "help", "modules", "fan_out", "permissions",
+    "help", "modules", "fan_out", "permissions", "clearance",
     // Routing.
     "runs", "own_slots", "merge", "slot_walk", "scan_walk", "key_walk", "plan", "database",
     // The command families.
     "blocking", "cluster", "topology", "discovery", "pubsub", "client_filter", "client_list", "client_control", "connection",
     "server", "info",
     "configuration", "diagnostics", "keyspace_census", "memory_doctor", "usage", "mesh", "scripting", "streams", "transaction",
-    "wait", "about", "json", "search",
+    "key_filter", "wait", "about", "json", "search",
     // The table, and its readers.
     "table", "acl", "sentinel", "statistics", "deprecated",
 ];

@@ -1,39 +1,14 @@
-//! What a restricted user may learn of the names of keys and clients, which the arguments of its commands do not tell.
+//! Filters the replies that list keys, for a restricted user.
 
 use std::sync::Arc;
 
 use keyval_acl::User;
-use keyval_engine::commands::permissions::reads_all_data;
 use keyval_engine::commands::visibility::{filter_keys, needs_filter};
 use keyval_messages::client::Reply;
 use keyval_types::Database;
 
 use crate::spec::Spec;
 use crate::transaction::Transaction;
-
-/// How much the reports about the mesh, such as its events and `INFO`, may tell a user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Clearance {
-    /// No text that may come from keys, clients or scripts.
-    Restricted,
-    /// All but the commands, keys and clients of incidents.
-    AllKeys,
-    /// Everything, because the user may read the slow log.
-    Admin,
-}
-
-impl Clearance {
-    /// The clearance of a user.
-    pub fn of(user: &User) -> Self {
-        if user.selectors().any(|it| it.allows_command("mesh|slowlog", &["admin", "slow", "dangerous"], None)) {
-            Self::Admin
-        } else if user.selectors().any(reads_all_data) {
-            Self::AllKeys
-        } else {
-            Self::Restricted
-        }
-    }
-}
 
 /// Removes the keys that a user has no access to from the heads' replies to one command.
 #[derive(Debug)]
