@@ -122,6 +122,17 @@ fn a_mirror_whose_user_cannot_guard_the_target_fails_and_leaves_it_writable() {
 }
 
 #[test]
+fn a_comparison_fails_if_its_user_cannot_see_every_key() {
+    let source = start(small(1));
+    let target = start(small(1));
+    let at = &source.nodes[0].client;
+    let to = &target.nodes[0].client;
+    run(&mut connect(at), "MSET shop:1 a hidden b\nACL SETUSER shop on >secret ~shop:* +@all");
+    run(&mut connect(to), "SET shop:1 a");
+    mirror(at, to, &["--verify", "--user", "shop", "--password", "secret"]).fails_with("NOPERM");
+}
+
+#[test]
 fn a_mirror_recovers_from_a_full_target_once_the_source_has_shrunk() {
     let source = start(small(1));
     let mesh = start(small(1).with("KEYVAL__MEMORY__MAX", "32MiB"));

@@ -105,6 +105,10 @@ fn scan(
     database: u64,
     mut visit: impl FnMut(&mut Server, Vec<Bytes>) -> Result<()>,
 ) -> Result<()> {
+    if server.mesh.is_some() {
+        // A mesh hides keys from a restricted user. Only one with access to all may ask for the empty key.
+        server.retry(PATIENCE, |server| server.absent(database, &[Bytes::new()]))?;
+    }
     let mut cursor = Some(Bytes::from_static(b"0"));
     while let Some(from) = cursor {
         let (keys, next) = server.retry(PATIENCE, |server| server.scan(database, &from))?;
