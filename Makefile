@@ -10,6 +10,7 @@ COMPOSE ?= $(shell if docker compose version >/dev/null 2>&1; then echo docker c
 SEEDS ?= 1..101
 NIGHT ?= 10000..40000
 MINUTES ?= 10
+COUNT ?= 100
 N ?= 2
 QUICK ?=
 PARTS ?= layouts cluster headline types queues failover
@@ -35,13 +36,13 @@ SLOWER_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes_off 
 UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
 SCRIPTS = .ci/run .ci/install .ci/environment $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))
 
-.PHONY: help run check test test-rest test-long test-weekly verify fix build package image dist bench micro sim sim-night teeth simulator up scale down test-docker test-kubernetes fuzz
+.PHONY: help run check test test-rest test-long test-costs test-weekly verify fix build package image dist bench micro sim hunt sim-night teeth lab simulator up scale down test-docker test-kubernetes fuzz
 
 help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
 
 run: ## Start a three-node mesh on this machine (a quick release build; Ctrl-C stops it)
-	$(CARGO) build --release --locked --package keyval --no-default-features --config .cargo/quick.toml $(BUILD_FLAGS)
+	$(CARGO) build --release --locked --package keyval --config .cargo/quick.toml $(BUILD_FLAGS)
 	./target/release/keyval local
 
 check: ## Check format and lints and run the fast tests; use it before each commit
@@ -59,10 +60,14 @@ endif
 test-rest: ## Run the other tests of CI; those that compare with other programs are skipped without them
 	$(RUN_STAGES) tests/rest.sh $(ALSO)
 
-test-long: ## Run the slow tests, in about two hours on two cores plus a release build; some parts: make test-long ONLY="upgrade planted"
-	$(RUN_STAGES) tests/long.sh $(ONLY)
+test-long: MINUTES = 0
+test-long: ## Run the slow tests that have not passed at this commit, and go on after an interruption: make test-long MINUTES=20 ONLY="upgrade planted"
+	TMPDIR=$(TEST_TMPDIR) CARGO=$(CARGO) python3 -B tests/long --minutes $(MINUTES) $(ONLY)
 
-test-weekly: ## Run fuzzing, containers, Kubernetes, older releases and long simulations, for hours; some parts: make test-weekly ONLY=fuzz
+test-costs: build ## Count instructions, system calls and messages, and compare them with the recorded ones
+	python3 -B tests/costs --keyval "$(TARGET)/release/keyval"
+
+test-weekly: ## Run fuzzing, containers, Kubernetes and long simulations, for hours; some parts: make test-weekly ONLY=fuzz
 	$(RUN_STAGES) tests/weekly.sh $(ONLY)
 
 verify: ## Check format, lints, scripts and licences; changes nothing
@@ -84,7 +89,7 @@ fix: ## Format, and apply the fixes that the linter suggests
 	tests/programs/lint.sh --fix
 
 build: ## Build the release binary
-	$(CARGO) build --release --locked $(BUILD_FLAGS)
+	$(CARGO) build --release --locked --package keyval $(BUILD_FLAGS)
 
 package: $(if $(KEYVAL_BINARY),,$(if $(PGO),dist,build)) ## Build a tarball and a .deb in target/package, from the release binary, that of PGO=1, or KEYVAL_BINARY
 	KEYVAL_BINARY="$(or $(KEYVAL_BINARY),$(if $(PGO),$(DIST),$(TARGET))/release/keyval)" packaging/build.sh "$(TARGET)/package"
@@ -96,32 +101,37 @@ dist: ## Build target/dist/release/keyval with profile-guided optimisation (two 
 	CARGO=$(CARGO) packaging/pgo.sh "$(DIST)"
 
 # Each part replaces its own results file. A quick run leaves the docs alone, and writes its report to target/bench.
-bench: build ## Benchmark against Valkey and Redis, and update docs/performance.md and the README: make bench QUICK=1 PARTS="headline memory"
+bench: build lab ## Benchmark against Valkey and Redis, and update docs/performance.md and the README: make bench QUICK=1 PARTS="headline memory"
 	for part in $(PARTS); do \
-		"$(TARGET)/release/keyval" bench run $$part $(if $(QUICK),--quick,--seconds 1) $(BENCH_FLAGS) --out $(BENCH_RESULTS)/$$part.json || exit 1; \
+		"$(TARGET)/release/keyval-lab" bench run $$part $(if $(QUICK),--quick,--seconds 1) $(BENCH_FLAGS) --out $(BENCH_RESULTS)/$$part.json || exit 1; \
 	done
 	$(if $(QUICK),cp docs/performance.md $(BENCH_RESULTS))
-	"$(TARGET)/release/keyval" bench report $(BENCH_RESULTS)/*.json $(if $(QUICK),--into $(BENCH_RESULTS),--readme README.md)
+	"$(TARGET)/release/keyval-lab" bench report $(BENCH_RESULTS)/*.json $(if $(QUICK),--into $(BENCH_RESULTS),--readme README.md)
+
+lab:
+	$(CARGO) build --release --locked --package keyval-lab $(BUILD_FLAGS)
 
 micro: ## Run the microbenchmarks, and measure the memory per key
 	$(CARGO) bench --locked --bench '*'
 
 sim: simulator ## Run random simulations: make sim SEEDS=1..101 MINUTES=10
-	"$(TARGET)/long/keyval" sim run --seeds $(SEEDS) --minutes $(MINUTES)
+	"$(TARGET)/long/keyval-lab" sim run --seeds $(SEEDS) --minutes $(MINUTES)
+
+hunt: simulator ## Run simulations with seeds that no earlier run has used: make hunt COUNT=100 MINUTES=10
+	first=$$(($$(date +%s) * 1000)); "$(TARGET)/long/keyval-lab" sim run --seeds $$first..$$((first + $(COUNT))) --minutes $(MINUTES)
 
 sim-night: simulator ## Run simulations for hours, and add up the results of this commit: make sim-night NIGHT=10000..40000
 	@mkdir -p target/tallies
-	"$(TARGET)/long/keyval" sim run --seeds $(NIGHT) --minutes $(MINUTES) --tally target/tallies/$$(git describe --always --dirty --abbrev=12).json
+	"$(TARGET)/long/keyval-lab" sim run --seeds $(NIGHT) --minutes $(MINUTES) --tally target/tallies/$$(git describe --always --dirty --abbrev=12).json
 
 fuzz: ## Fuzz every parser: make fuzz FUZZ_SECONDS=60 (per target)
 	fuzz/run.sh $(FUZZ_SECONDS)
 
 teeth: simulator ## Check that the simulator finds each planted bug: make teeth BUGS="early-ack resent"
-	"$(TARGET)/long/keyval" sim teeth $(BUGS)
+	"$(TARGET)/long/keyval-lab" sim teeth $(BUGS)
 
-# With the packages and features of `make test-long`, so that the two share their build.
 simulator:
-	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-routing --package keyval-store --bin keyval --test offline
+	$(CARGO) build --locked --profile long --features planted --package keyval-lab
 
 up: ## Start a founder and its drones, at first two, in containers
 	COMPOSE="$(COMPOSE)" docker/compose.sh up

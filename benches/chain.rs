@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
-use keyval_control::heartbeat::{Adoption, Lease, Leases};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::{Adoption, Lease, Leases};
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_messages::request::RangeRequest;

@@ -32,18 +32,18 @@ FROM sources AS skeleton
 RUN find benches crates src -type f ! -name Cargo.toml ! -name lib.rs ! -path '*benches/*.rs' -delete \
  && find benches crates src -type d -empty -delete \
  && find benches crates src -name '*.rs' -exec truncate -s 0 {} + \
- && echo 'fn main() {}' > src/main.rs
+ && mkdir crates/lab/src && echo 'fn main() {}' | tee src/main.rs > crates/lab/src/main.rs
 
 FROM rust:1.95-bookworm AS build
 # If set, the build uses profile-guided optimisation, as releases do. It then compiles everything twice, and caches no dependencies.
 ARG PGO=
 WORKDIR /src
 COPY --from=skeleton /src ./
-RUN if [ -n "$PGO" ]; then rustup component add llvm-tools; else cargo build --release --locked; fi
+RUN if [ -n "$PGO" ]; then rustup component add llvm-tools; else cargo build --release --locked --package keyval; fi
 COPY packaging/pgo.sh packaging/
 COPY --from=sources /src ./
 RUN find crates src -name '*.rs' -exec touch {} + \
- && if [ -n "$PGO" ]; then packaging/pgo.sh target; else cargo build --release --locked; fi \
+ && if [ -n "$PGO" ]; then packaging/pgo.sh target; else cargo build --release --locked --package keyval; fi \
  && strip -o /keyval target/release/keyval
 
 FROM bare

@@ -27,6 +27,7 @@ use keyval_sim::swarm::{Options, run_seed};
 use keyval_storage::archive::{Archive, ArchiveError, Embedded};
 use keyval_storage::journal::{FILE, Journal, JournalError};
 use keyval_types::{Epoch, Generation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Term};
+use keyval_wire::envelope;
 use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 
 /// Parsing gives the same commands and error however the input is split, and never yields more bytes than were sent.
@@ -95,11 +96,11 @@ pub fn peer_frames(data: &[u8]) {
 }
 
 fn check_round_trip(bytes: &[u8], lane: Lane) {
-    let Ok(message) = frame::message(&Bytes::copy_from_slice(bytes), lane) else { return };
+    let Ok(message) = envelope::read(&Bytes::copy_from_slice(bytes), lane) else { return };
     let mut buffer = BytesMut::new();
-    frame::push_message(&message, &mut buffer).expect("a decoded message fits into a frame");
+    envelope::push(&message, &mut buffer).expect("a decoded message fits into a frame");
     let frame = Frames::of(lane).next(&mut buffer).expect("well formed").expect("whole");
-    let again = frame::message(&frame, lane).expect("an encoded message decodes");
+    let again = envelope::read(&frame, lane).expect("an encoded message decodes");
     assert_eq!(again, message);
 }
 

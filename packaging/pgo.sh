@@ -32,23 +32,20 @@ find_profdata() {
 
 # build TARGET_DIRECTORY RUSTFLAGS
 build() {
-    CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS="${RUSTFLAGS:-} $2" "${CARGO:-cargo}" build --release --locked --target-dir "$1"
+    CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS="${RUSTFLAGS:-} $2" "${CARGO:-cargo}" build --release --locked --package keyval --target-dir "$1"
 }
 
 # train FILTER PART...: runs benchmarks on the instrumented binary. Without a PATH they find no other server to measure.
 train() {
-    (
-        echo $BASHPID >"$output/client.pid"
-        exec env PATH= KEYVAL_VALKEY= KEYVAL_REDIS= "LLVM_PROFILE_FILE=$profiles/%p.profraw" "$instrumented/release/keyval" \
-            bench run "${@:2}" --quick --seconds 0.3 --filter "$1" --out "$output/training.json"
-    ) >>"$output/training.log" || fail "the training failed; its output is in $output/training.log"
-    # The load generator is the same binary. With its profile, nodes become slower than with none.
-    rm "$profiles/$(<"$output/client.pid").profraw"
+    env PATH= KEYVAL_VALKEY= KEYVAL_REDIS= "LLVM_PROFILE_FILE=$profiles/%p.profraw" "$output/lab/release/keyval-lab" \
+        bench run "${@:2}" --keyval "$instrumented/release/keyval" --quick --seconds 0.3 --filter "$1" --out "$output/training.json" \
+        >>"$output/training.log" || fail "the training failed; its output is in $output/training.log"
 }
 
 profdata=$(find_profdata)
 # Build scripts are instrumented too, and write their profiles to the directory that is named here.
 build "$instrumented" "-Cprofile-generate=$instrumented/build-profiles"
+"${CARGO:-cargo}" build --release --locked --package keyval-lab --target-dir "$output/lab"
 
 rm -rf "$profiles" "$output/training.log"
 mkdir -p "$profiles"

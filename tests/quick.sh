@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.." || exit
 offline_stages() {
   lower_priority
   stage "offline tests" timed_test --test offline -- "${offline_left_out[@]/#/--skip=}"
-  stage "first simulations" keyval sim run --seeds "1..$first_seeds_end" --minutes 2
+  stage "first simulations" keyval-lab sim run --seeds "1..$first_seeds_end" --minutes 2
 }
 
 # Fails if a listed test no longer exists.

@@ -1,16 +1,11 @@
 #!/usr/bin/env bash
 # Makes a debug build of a release from the git history into target/released, unless it is there already, and prints the path of its binary.
 #
-# Usage: tests/released-binary.sh [VERSION]    (default: 0.1.0)
+# Usage: tests/released-binary.sh [VERSION]    (default: 0.7.0)
 set -euo pipefail
 
-version=${1:-0.1.0}
+version=${1:-0.7.0}
 case $version in
-    0.1.0) commit=0bdd7d9 ;;
-    0.2.0) commit=392de0ab ;;
-    0.3.0) commit=39107e85 ;;
-    0.4.0) commit=50a668ea ;;
-    0.5.0) commit=ffbe50d8 ;;
     0.6.0) commit=f287f500 ;;
     0.7.0) commit=26b9e0bc ;;
     *) echo "unknown release: $version" >&2 && exit 2 ;;

@@ -35,7 +35,7 @@ background_stages() {
     stage "make $target" make --no-print-directory "$target"
   done
   # Last, because its seeds keep every core busy after the process tests have ended, which the linters do not.
-  stage simulation keyval sim run --seeds "$first_seeds_end..37" --minutes 2
+  stage simulation keyval-lab sim run --seeds "$first_seeds_end..37" --minutes 2
 }
 
 status=0

@@ -16,8 +16,8 @@ mapfile -t feature_tests < <(grep '^[a-z]' tests/features.txt)
 first_seeds_end=5
 offline_left_out=(command_line::init::)
 
-keyval() {
-  "${CARGO_TARGET_DIR:-target}/debug/keyval" "$@"
+keyval-lab() {
+  "${CARGO_TARGET_DIR:-target}/debug/keyval-lab" "$@"
 }
 
 # timed_test CARGO_OPTION... -- TEST_OPTION...: `cargo test`, with each test's time. That option of the test harness is unstable, so the

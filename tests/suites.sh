@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What `make test-long` and `make test-weekly` share. Source this file in the repository's root, after setting `all_parts`.
+# The functions of `make test-weekly`. Source this file in the repository's root, after setting `all_parts`.
 #
 # The reason in a test's `#[ignore]` begins with a word that says when it runs:
 #
@@ -18,14 +18,14 @@ export CI=true KEYVAL_SKIPS_FAIL=1
 export TMPDIR=${TEST_TMPDIR:-${TMPDIR:-/tmp}}
 
 # Every call selects the same packages and features, so that one build serves all of them.
-packages=(--package keyval --package keyval-routing --package keyval-store)
+packages=(--package keyval --package keyval-lab --package keyval-routing --package keyval-store)
 
 cargo_test() {
   "${CARGO:-cargo}" test --locked --no-fail-fast --profile long --features planted "${packages[@]}" "$@"
 }
 
-keyval() {
-  "${CARGO_TARGET_DIR:-target}/long/keyval" "$@"
+keyval-lab() {
+  "${CARGO_TARGET_DIR:-target}/long/keyval-lab" "$@"
 }
 
 # run_ignored WORD THREADS TARGET...: runs those tests of the Cargo targets whose reason begins with WORD. Fails if there is none.
@@ -40,13 +40,6 @@ run_ignored() {
     return 1
   fi
   cargo_test "$@" -- --ignored --exact --test-threads "$threads" "${names[@]}"
-}
-
-# run_fresh_seeds COUNT MINUTES: runs seeds that no earlier run has used, or those from KEYVAL_FIRST_SEED on.
-run_fresh_seeds() {
-  local first=${KEYVAL_FIRST_SEED:-$(($(date +%s) * 1000))}
-  echo "KEYVAL_FIRST_SEED=$first"
-  keyval sim run --seeds "$first..$((first + $1))" --minutes "$2" --no-shrink
 }
 
 # choose_parts [PART...]: sets `parts` to the given ones, or to all.

@@ -4,7 +4,7 @@
 # Usage: tests/weekly.sh [PART...]
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-all_parts=(lints cluster release differential deployment units simulation fuzz containers kubernetes)
+all_parts=(lints cluster release differential deployment units simulation costs fuzz containers kubernetes)
 # shellcheck source=tests/suites.sh
 . tests/suites.sh
 choose_parts "$@"
@@ -21,8 +21,7 @@ further_lints() {
 }
 
 slow_process_tests() {
-  local version
-  for version in 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0 0.7.0; do tests/released-binary.sh $version || return; done
+  tests/released-binary.sh 0.7.0 || return
   with_release run_ignored weekly 1 --test cluster
 }
 
@@ -32,7 +31,7 @@ large_unit_tests() {
 }
 
 long_seeds() {
-  cargo_test --no-run --test cluster && run_fresh_seeds 400 10
+  cargo_test --no-run --test cluster && keyval-lab sim run --seeds 1000..1400 --minutes 10 --no-shrink
 }
 
 part lints further_lints
@@ -42,6 +41,7 @@ part differential run_ignored weekly 1 --test differential
 part deployment run_ignored weekly 1 --test deployment
 part units large_unit_tests
 part simulation long_seeds
+part costs make --no-print-directory test-costs
 part fuzz make --no-print-directory fuzz
 part containers with_release env KEYVAL_BUILT=1 docker/test.sh
 part kubernetes with_release tests/kubernetes/run.sh

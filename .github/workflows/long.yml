@@ -21,8 +21,9 @@ jobs:
       matrix:
         include:
           - target: test-long
+          - target: hunt
           - target: test-weekly
-            parts: cluster
+            parts: cluster costs
           - target: test-weekly
             parts: lints release differential deployment units
           - target: test-weekly

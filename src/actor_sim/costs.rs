@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::spread::Spread;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::client::Reply;
 use keyval_sim::world::RequestOutcome;
 use keyval_types::RangeId;

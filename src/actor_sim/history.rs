@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
 use keyval_sim::checker::{
     Checker, Counters, Fact, Monotonic, Objects, OneCommander, Registers, SameDictionary, ValidChains,
 };

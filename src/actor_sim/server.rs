@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use keyval_messages::peer::PROTOCOL;
-use keyval_settings::AllSettings;
+use keyval_settings::Settings;
 use keyval_sim::clock::Clock;
 use keyval_sim::network::{Host, between};
 use keyval_storage::journal::Journal;
@@ -153,7 +153,7 @@ fn finish(process: &RefCell<Process>) {
 
 pub struct Server {
     pub host: Host,
-    pub settings: AllSettings,
+    pub settings: Settings,
     pub disk: Disk,
     /// The peer protocol versions of the next process.
     pub versions: (u16, u16),
@@ -165,7 +165,7 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn new(host: Host, settings: AllSettings, mailbox: usize, network: &Arc<Network>, seed: u64) -> Self {
+    pub fn new(host: Host, settings: Settings, mailbox: usize, network: &Arc<Network>, seed: u64) -> Self {
         capture_panics();
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let initial = keyval_types::Instant(random.gen_range(1_000_000_000..900_000_000_000));

@@ -5,10 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::client::Reply;
 use keyval_messages::peer::PROTOCOL;
-use keyval_settings::MultiKey;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
 use keyval_sim::world::RequestOutcome;
@@ -417,15 +416,9 @@ fn pipeline_replies_do_not_depend_on_the_number_of_workers_or_replicas() {
     let alone = pipelines(Plan { servers: 1, copies: 1, workers: 1, ..Plan::DEFAULT });
     assert!(alone.iter().all(|result| matches!(result, RequestOutcome::Reply(_))));
     for (servers, copies, read_any) in [(1, 1, false), (2, 2, false), (2, 2, true), (3, 2, true)] {
-        for multi_key in [MultiKey::Atomic, MultiKey::Split] {
-            let result = pipelines(Plan { servers, copies, workers: 3, read_any, multi_key, ..Plan::DEFAULT });
-            let other = alone.iter().zip(&result).position(|(alone, result)| alone != result);
-            assert_eq!(
-                other.map(|at| (at, &alone[at], &result[at])),
-                None,
-                "{servers} nodes, read_any {read_any}, {multi_key:?}"
-            );
-        }
+        let result = pipelines(Plan { servers, copies, workers: 3, read_any, ..Plan::DEFAULT });
+        let other = alone.iter().zip(&result).position(|(alone, result)| alone != result);
+        assert_eq!(other.map(|at| (at, &alone[at], &result[at])), None, "{servers} nodes, read_any {read_any}");
     }
 }
 

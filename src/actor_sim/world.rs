@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::election::Published;
-use keyval_control::spread::Spread;
+use keyval_dictionary::Published;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Replica};
-use keyval_settings::{AllSettings, ArchiveMode, MultiKey, OnTerm};
+use keyval_settings::{ArchiveMode, OnTerm, Settings};
 use keyval_sim::clock::Time;
 use keyval_sim::network::{Host, between};
 use keyval_sim::world::RequestOutcome;
@@ -56,7 +56,6 @@ pub struct Plan {
     pub clients: usize,
     pub on_term: OnTerm,
     pub read_any: bool,
-    pub multi_key: MultiKey,
     pub ranges: u16,
 }
 
@@ -71,7 +70,6 @@ impl Plan {
         clients: 6,
         on_term: OnTerm::Restart,
         read_any: false,
-        multi_key: MultiKey::Atomic,
         ranges: RANGES,
     };
 
@@ -310,13 +308,13 @@ fn is_consistent(text: &[u8]) -> bool {
     serde_json::from_slice::<serde_json::Value>(text).is_ok_and(|it| it["well"] == serde_json::Value::Bool(true))
 }
 
-fn settings(plan: Plan, index: usize) -> AllSettings {
+fn settings(plan: Plan, index: usize) -> Settings {
     let at = |index: usize, port| SocketAddr::from((Ipv4Addr::new(127, 0, 1, index as u8 + 1), port));
-    let mut settings = AllSettings::default();
+    let mut settings = Settings::default();
     settings.archive.mode = ArchiveMode::Off;
-    settings.placement_spread = plan.spread;
+    settings.placement.spread = plan.spread;
     if plan.uses_all_workers {
-        settings.node_activate_workers_at = keyval_settings::WorkerThreshold::NONE;
+        settings.node.activate_workers_at = keyval_settings::WorkerThreshold::NONE;
     }
     settings.node.name = format!("n{}", index + 1);
     settings.node.workers = Some(plan.workers);
@@ -326,7 +324,6 @@ fn settings(plan: Plan, index: usize) -> AllSettings {
     settings.cluster.listen = at(index, 7234);
     settings.console.listen = at(index, 8234);
     settings.peer.listen = at(index, 16234);
-    settings.client_multi_key = plan.multi_key;
     settings.mesh.ranges = plan.ranges;
     settings.mesh.found = index == 0;
     settings.mesh.join = (0..plan.servers).filter(|it| *it != index).map(|it| at(it, 16234).to_string()).collect();

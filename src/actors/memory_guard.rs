@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
-use keyval_control::compatibility::Compatibility;
 use keyval_os::allocator::{self, Usage};
 use keyval_os::cgroup;
 
@@ -101,8 +100,7 @@ fn run(node: &Node, mut cgroup: Option<cgroup::Watch>) -> ! {
         }
         let share = node.settings.container_share();
         let interval = if share.is_some() { INTERVAL_IN_CONTAINER } else { INTERVAL };
-        let compatibility = node.published().map(|published| Compatibility::of(&published.dictionary));
-        guard.container_limit = share.filter(|_| compatibility >= Some(Compatibility::V0_6));
+        guard.container_limit = share.filter(|_| node.published().is_some());
         let is_purge_requested = state.take_purge_request();
         let is_defragmenting = state.is_defragmenting();
         let has_pass_ended = guard.unavoidable.is_none() && !is_defragmenting;

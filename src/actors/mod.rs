@@ -52,5 +52,4 @@ mod store;
 pub(crate) mod supervisor;
 
 pub(crate) use preflight::check;
-pub use process::run;
-pub(crate) use process::run_with_all;
+pub(crate) use process::run;

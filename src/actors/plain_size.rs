@@ -7,10 +7,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use keyval_control::compatibility::Compatibility;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::show_bytes;
-use keyval_settings::AllSettings;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::show_bytes;
+use keyval_settings::Settings;
 use keyval_types::CompressionMode;
 
 use crate::actors::state::data_size;
@@ -58,12 +57,12 @@ impl Recorder {
 }
 
 /// Returns why the node must not start with these settings, in the mesh that it knew last.
-pub fn check(own: &AllSettings, dictionary: &Dictionary) -> Result<(), String> {
+pub fn check(own: &Settings, dictionary: &Dictionary) -> Result<(), String> {
     let path = own.node.data_dir.join(FILE);
     let Some(plain_bytes) = read(&path) else { return Ok(()) };
     let is_overridden = dictionary.operations().overrides().contains_key(CompressionMode::KEY);
-    let limit = limit_of(&own.with_defaults_of(Compatibility::of(dictionary)), dictionary);
-    if own.memory_compress != CompressionMode::Off || is_overridden || plain_bytes <= limit {
+    let limit = limit_of(own, dictionary);
+    if own.memory.compress != CompressionMode::Off || is_overridden || plain_bytes <= limit {
         return Ok(());
     }
     Err(format!(
@@ -75,7 +74,7 @@ pub fn check(own: &AllSettings, dictionary: &Dictionary) -> Result<(), String> {
     ))
 }
 
-fn limit_of(settings: &AllSettings, dictionary: &Dictionary) -> u64 {
+fn limit_of(settings: &Settings, dictionary: &Dictionary) -> u64 {
     match dictionary.config.max_memory.unwrap_or(settings.memory.max as u64) {
         0 => settings.container_share().map_or(u64::MAX, |bytes| bytes as u64),
         bytes => bytes,

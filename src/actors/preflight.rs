@@ -7,8 +7,11 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::compatibility::Compatibility;
 use keyval_messages::ownership::Role;
-use keyval_settings::AllSettings;
+use keyval_settings::Settings;
+use keyval_settings::show_size;
 use keyval_storage::journal::{self, Journal};
 use keyval_types::FeatureLevel;
 
@@ -24,7 +27,7 @@ use crate::io::sockets;
 use crate::io::unix_socket::UnixSocket;
 
 /// Returns the error with which a start would fail, as far as that does not depend on other nodes.
-pub fn check(mut settings: AllSettings) -> Result<(), String> {
+pub fn check(mut settings: Settings) -> Result<(), String> {
     keyval_settings::tls_files(&settings.tls)
         .map(|files| files.load())
         .transpose()
@@ -39,17 +42,17 @@ pub fn check(mut settings: AllSettings) -> Result<(), String> {
         shared_data_dir::find_own(&mut settings)?;
     }
     let is_running = journal::may_be_in_use(&settings.node.data_dir);
-    if !settings.is_client_port_off {
+    if !settings.client.is_off {
         check_port("client.listen", settings.client.listen, is_running)?;
     }
-    if !settings.is_cluster_port_off {
+    if !settings.cluster.is_off {
         check_port("cluster.listen", settings.cluster.listen, is_running)?;
     }
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     check_port("peer.listen", settings.peer.listen, is_running)?;
     check_port("console.listen", settings.console.listen, is_running)?;
     let journal = Journal::open_copy(&settings.node.data_dir).map_err(|error| error.to_string())?;
-    if let Some(path) = &settings.client_socket {
+    if let Some(path) = &settings.client.socket {
         allow_in_use("client.socket", path.display(), UnixSocket::check(path, &settings.node.data_dir), is_running)?;
     }
     reconcile(&mut settings, &journal)?;
@@ -74,7 +77,7 @@ fn allow_in_use(key: &str, address: impl Display, checked: io::Result<()>, is_ru
 }
 
 /// Adjusts the settings of a node that is rejoining, and checks them against what the journal holds. Writes nothing.
-pub fn reconcile(settings: &mut AllSettings, journal: &Journal) -> Result<(), String> {
+pub fn reconcile(settings: &mut Settings, journal: &Journal) -> Result<(), String> {
     if journal.mesh().is_none() {
         rejoin::adjust_settings(settings)?;
         if settings.node.role == Role::Witness && settings.mesh.join.is_empty() {
@@ -85,6 +88,7 @@ pub fn reconcile(settings: &mut AllSettings, journal: &Journal) -> Result<(), St
     if let Some(dictionary) = &dictionary {
         check_feature_level(dictionary.feature_level())?;
         plain_size::check(settings, dictionary)?;
+        check_first_memory_limit(settings, dictionary)?;
     }
     if settings.announces_only_loopback() && settings.has_remote_peers(&recovery::peer_addresses(journal)?) {
         // With a loopback address on the roster, the peers would drop their connections and dial themselves.
@@ -99,6 +103,20 @@ pub fn reconcile(settings: &mut AllSettings, journal: &Journal) -> Result<(), St
     }
     let will_be_loaded = dictionary.is_none_or(|dictionary| dictionary.users.is_unused());
     acl_actions::check_file(&settings.acl.file, will_be_loaded).map_err(|why| format!("acl.file: {why}"))
+}
+
+/// A mesh with the defaults of 0.2.0 has derived no `memory.max` from its containers, so its data may exceed one.
+fn check_first_memory_limit(settings: &Settings, dictionary: &Dictionary) -> Result<(), String> {
+    let is_new = dictionary.compatibility() == Compatibility::V0_2 && dictionary.config.max_memory.is_none();
+    let evicts = dictionary.memory_rules().evicts(dictionary.config.eviction.unwrap_or(settings.memory.policy));
+    if !is_new || !evicts || !settings.derives_memory_limit_unasked() {
+        return Ok(());
+    }
+    Err(format!(
+        "this node has had no memory limit, and would now evict keys above the {} that it derives from its container; set \
+         memory.max to \"auto\" to accept that, to another size, or to \"0B\" for no limit",
+        show_size(settings.memory.max)
+    ))
 }
 
 fn check_feature_level(committed: FeatureLevel) -> Result<(), String> {

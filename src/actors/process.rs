@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 
 use actix::System;
 use keyval_os::{allocator, cgroup};
-use keyval_settings::{AllSettings, Settings};
+use keyval_settings::Settings;
 use keyval_storage::journal::{self, Journal};
 
 use crate::actors::archive::directory;
@@ -26,13 +26,8 @@ use crate::io::streams::Listener;
 use crate::io::unix_socket::UnixSocket;
 use crate::io::{privacy, sockets};
 
-/// Runs a node until it is stopped or fails. A setting that has no field in [`Settings`] has its default.
-pub fn run(settings: Settings) -> ExitCode {
-    run_with_all(settings.into(), None)
-}
-
-/// With a `cgroup`, the node follows changes of its memory limit.
-pub(crate) fn run_with_all(mut settings: AllSettings, cgroup: Option<cgroup::Watch>) -> ExitCode {
+/// Runs a node until it is stopped or fails. With a `cgroup`, the node follows changes of its memory limit.
+pub(crate) fn run(mut settings: Settings, cgroup: Option<cgroup::Watch>) -> ExitCode {
     privacy::create_files_privately();
     if let Some(exit_code) = stay_away_if_drained(&settings) {
         return exit_code;
@@ -87,14 +82,12 @@ fn stay_away_if_drained(settings: &Settings) -> Option<ExitCode> {
 
 /// Opens the node's ports and files. Ports come first, because one in use means that another node may be using the data directory.
 /// Each step here that can fail needs a read-only counterpart in `preflight::check`.
-fn open(mut settings: AllSettings) -> Result<Resources, String> {
+fn open(mut settings: Settings) -> Result<Resources, String> {
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
     let mut listeners = Listeners {
-        client: (!settings.is_client_port_off).then(|| bind("client.listen", settings.client.listen)).transpose()?,
-        cluster: (!settings.is_cluster_port_off)
-            .then(|| bind("cluster.listen", settings.cluster.listen))
-            .transpose()?,
+        client: (!settings.client.is_off).then(|| bind("client.listen", settings.client.listen)).transpose()?,
+        cluster: (!settings.cluster.is_off).then(|| bind("cluster.listen", settings.cluster.listen)).transpose()?,
         peer: bind("peer.listen", settings.peer.listen)?,
         console: bind("console.listen", settings.console.listen)?,
         socket: None,
@@ -117,9 +110,9 @@ fn bind(key: &str, address: SocketAddr) -> Result<Listener, String> {
     sockets::listen(&address.to_string()).map(Listener::Socket).map_err(|error| format!("{key} = {address}: {error}"))
 }
 
-fn bind_socket(settings: &AllSettings) -> Result<Option<UnixSocket>, String> {
-    let Some(path) = &settings.client_socket else { return Ok(None) };
-    let socket = UnixSocket::listen(path, settings.client_socket_permissions.0);
+fn bind_socket(settings: &Settings) -> Result<Option<UnixSocket>, String> {
+    let Some(path) = &settings.client.socket else { return Ok(None) };
+    let socket = UnixSocket::listen(path, settings.client.socket_permissions.0);
     socket.map(Some).map_err(|error| format!("client.socket = {}: {error}", path.display()))
 }
 
@@ -194,7 +187,7 @@ fn known_peers(node: &Node) -> Vec<String> {
 fn restart_as_new_node(node: &Node) -> ExitCode {
     let data_dir = &node.settings.node.data_dir;
     // Such a node may leave and return any number of times, which would fill its disk.
-    if !node.settings.node_return_within.is_zero()
+    if !node.settings.node.return_within.is_zero()
         && let Err(error) = rejoin::delete_set_aside(data_dir)
     {
         tracing::warn!("cannot delete the files of earlier nodes in {}: {error}", data_dir.display());

@@ -15,7 +15,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use keyval_client::{Client, ClientError};
-use keyval_control::backups::{Completed, Plan};
+use keyval_dictionary::backups::{Completed, Plan};
 use keyval_settings::BackupSettings;
 use keyval_tools::backup::Target;
 pub(crate) use keyval_tools::backup::scheduled::Cancellation;
@@ -90,12 +90,12 @@ fn run(request: &Request, cancellation: Cancellation) -> Result<Completed, Strin
         warnings = folder_warnings(request, folder);
         if taken.is_err() {
             // A directory may be full of backups beyond a lowered `backup.keep`.
-            let _ = prune(&job, request.retention);
+            let _ = prune(&job, &request.retention);
         }
     }
     let outcome = taken.map_err(|failure| failure.to_string())?;
     warnings.extend(outcome.warnings);
-    let retention_error = prune(&job, request.retention).map(|held| warnings.extend(held)).err();
+    let retention_error = prune(&job, &request.retention).map(|held| warnings.extend(held)).err();
     Ok(Completed {
         location: outcome.location,
         cut_ms: outcome.cut_ms,
@@ -109,7 +109,7 @@ fn run(request: &Request, cancellation: Cancellation) -> Result<Completed, Strin
 }
 
 pub(crate) fn retention(settings: &BackupSettings) -> Retention {
-    let BackupSettings { keep, keep_hourly, keep_daily, keep_weekly, time_zone, .. } = *settings;
+    let BackupSettings { keep, keep_hourly, keep_daily, keep_weekly, time_zone, .. } = settings.clone();
     Retention { last: keep, hourly: keep_hourly, daily: keep_daily, weekly: keep_weekly, time_zone }
 }
 
@@ -149,8 +149,8 @@ fn folder_warnings(request: &Request, folder: &Path) -> Vec<String> {
 }
 
 /// Returns the warnings about the backups that are held.
-fn prune(job: &Job, retention: Retention) -> Result<Vec<String>, String> {
-    let pruned = scheduled::prune(job, retention).map_err(|failure| failure.to_string())?;
+fn prune(job: &Job, retention: &Retention) -> Result<Vec<String>, String> {
+    let pruned = scheduled::prune(job, retention.clone()).map_err(|failure| failure.to_string())?;
     for name in &pruned.deleted {
         tracing::info!("deleted the backup {name} (backup.keep = {})", retention.last);
     }

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use keyval_control::compatibility::Compatibility;
-use keyval_control::log_entry;
+use keyval_dictionary::log_entry;
 use keyval_messages::election::{Entry, Payload};
 use keyval_messages::node::{LogEntry, Proposal};
 use keyval_messages::ownership::Member;
@@ -107,7 +106,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     }
     let archive = Embedded::reopen(&directory).map_err(|error| error.to_string())?;
     let sharded = sharded_ranges(&arguments.directory)?;
-    if !matches!(ExportOptions::default().format(file, Compatibility::default), Ok(ExportFormat::Lines)) {
+    if !matches!(ExportOptions::default().format(file), Ok(ExportFormat::Lines)) {
         complain(format_args!("warning: {} will hold JSON Lines, the only format of --keys", file.display()));
     }
     let mut output = std::io::stdout().lock();

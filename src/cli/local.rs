@@ -182,7 +182,7 @@ fn last_log_line(ended: &Ended) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use keyval_control::event_log::EventLog;
+    use keyval_dictionary::event_log::EventLog;
     use keyval_dispatch::mesh::{self, View};
     use keyval_messages::ownership::{Addresses, NodeDescriptor, Role};
     use keyval_messages::status::Commander;

@@ -8,17 +8,8 @@ use tracing::{Dispatch, dispatcher};
 use tracing_subscriber::EnvFilter;
 
 pub(super) fn filter(log: &LogSettings) -> Result<EnvFilter, String> {
-    let wanted =
-        "expected error, warn, info, debug or trace, or per-module levels as in \"info,keyval::machines=debug\"";
-    let directives = with_control_plane(&log.level);
-    EnvFilter::builder().parse(directives).map_err(|error| format!("log.level = {:?}: {error}; {wanted}", log.level))
-}
-
-/// A filter for `keyval_machines` also covers `keyval_control`, because in released filters that name includes the control plane.
-fn with_control_plane(directives: &str) -> String {
-    let of_machines = directives.split(',').filter_map(|directive| directive.trim().strip_prefix("keyval_machines"));
-    let added: String = of_machines.map(|rest| format!("keyval_control{rest},")).collect();
-    added + directives
+    let wanted = "expected error, warn, info, debug or trace, or per-module levels as in \"info,keyval_control=debug\"";
+    EnvFilter::builder().parse(&log.level).map_err(|error| format!("log.level = {:?}: {error}; {wanted}", log.level))
 }
 
 /// Installs the process-wide logger, which also receives panics.
@@ -67,16 +58,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_for_the_machines_covers_the_control_plane() {
-        let released = "warn,keyval_machines::election=debug";
-        assert_eq!(with_control_plane(released), format!("keyval_control::election=debug,{released}"));
-        assert_eq!(with_control_plane("info"), "info");
-    }
-
-    #[test]
     fn an_unknown_level_is_named_in_the_error() {
         let log = LogSettings { level: "info,keyval=loud".into(), format: LogFormat::Text };
         assert!(filter(&log).unwrap_err().starts_with("log.level = \"info,keyval=loud\": "));
-        assert!(filter(&LogSettings { level: "info,keyval::machines=debug".into(), ..log }).is_ok());
+        assert!(filter(&LogSettings { level: "info,keyval_control=debug".into(), ..log }).is_ok());
     }
 }

@@ -3,16 +3,11 @@
 //! Results go to standard output. Errors go to standard error, in one line that begins with the program's name. The exit
 //! code is 0 for success, 1 for a failure and 2 for an invalid command line.
 
-#[cfg(feature = "test-tools")]
-pub mod chaos;
-pub mod client;
 mod dump;
 mod local;
 mod log;
 mod manual;
 mod node;
-#[cfg(feature = "test-tools")]
-pub mod sim;
 
 use std::process::ExitCode;
 use std::sync::LazyLock;
@@ -58,15 +53,6 @@ enum Command {
     Dump(dump::Arguments),
     /// Convert a Redis configuration to a settings file.
     Config(config::Arguments),
-    /// Run a mesh in the deterministic simulator.
-    #[cfg(feature = "test-tools")]
-    Sim(sim::Arguments),
-    /// Inject faults into a real mesh under load, and check the replies that clients received.
-    #[cfg(feature = "test-tools")]
-    Chaos(keyval_chaos::Arguments),
-    /// Measure keyval's speed and resource use, and compare them with other servers.
-    #[cfg(feature = "test-tools")]
-    Bench(keyval_bench::Arguments),
     /// Print a shell completion script.
     Completions(manual::CompletionsArguments),
     /// Write the manual pages of keyval and its subcommands to a directory.
@@ -85,12 +71,6 @@ pub fn run() -> ExitCode {
         Command::Mirror(arguments) => mirror::run(&arguments),
         Command::Dump(arguments) => dump::run(&arguments),
         Command::Config(arguments) => exit_code(config::run(&arguments)),
-        #[cfg(feature = "test-tools")]
-        Command::Sim(arguments) => sim::run(arguments),
-        #[cfg(feature = "test-tools")]
-        Command::Chaos(arguments) => keyval_chaos::run(&arguments),
-        #[cfg(feature = "test-tools")]
-        Command::Bench(arguments) => keyval_bench::run(&arguments),
         Command::Completions(arguments) => exit_code(manual::print_completions(&arguments, Arguments::command())),
         Command::Man(arguments) => exit_code(manual::write_man_pages(&arguments, Arguments::command())),
     }
@@ -147,13 +127,6 @@ mod tests {
             "ctl import -",
             "restore d --at 127.0.0.1:6235 --over --json",
             "mirror --to redis://b:6234 --at a:6234 --replace --json",
-            "chaos",
-            "chaos --for 5m --faults kill,pause,cut,slow --nodes 3 --copies 3 --seed 7 --json",
-            "chaos --dir d --faults kill",
-            "chaos --at 127.0.0.1:6235 --clients 3 --rate 50",
-            "bench run",
-            "bench run compare echo --quick --filter GET --rounds 7 --seconds 0.5 --out f.json",
-            "bench report a.json b.json --into docs",
         ] {
             let arguments = std::iter::once("keyval").chain(line.split(' '));
             Arguments::try_parse_from(arguments).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -174,7 +147,6 @@ mod tests {
             "node --set nothing",
             "local --nodes 0",
             "local --port x",
-            "chaos --dir d --at h:1",
         ] {
             let arguments = std::iter::once("keyval").chain(line.split(' '));
             assert!(Arguments::try_parse_from(arguments).is_err(), "{line}");

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Args;
 use keyval_os::output::say;
 use keyval_os::{cgroup, parent, signals};
-use keyval_settings::{AllSettings, Container, LogFormat, MemoryWarning, Sources};
+use keyval_settings::{Container, LogFormat, MemoryWarning, Settings, Sources};
 
 use super::log::{self, StartupLog};
 use crate::actors;
@@ -64,7 +64,7 @@ pub(super) struct Arguments {
     /// The directory that holds proc and sys, where the cgroup's memory limit is read.
     #[arg(long, value_name = "DIR", env = "KEYVAL_CGROUP_ROOT", default_value = "/", hide = true)]
     cgroup_root: PathBuf,
-    /// Plant this bug in the node; `keyval sim plants` lists the bugs. Nodes started by `keyval local` or `keyval chaos`
+    /// Plant this bug in the node; `keyval-lab sim plants` lists the bugs. Nodes started by `keyval local` or `keyval-lab chaos`
     /// inherit it from the environment.
     #[cfg(feature = "planted")]
     #[arg(long, value_name = "NAME", env = "KEYVAL_PLANT")]
@@ -86,7 +86,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-fn start(arguments: &Arguments, settings: AllSettings) -> Result<ExitCode, String> {
+fn start(arguments: &Arguments, settings: Settings) -> Result<ExitCode, String> {
     if let Some(parent) = arguments.parent {
         parent::exit_with_parent(parent)?;
     }
@@ -101,7 +101,7 @@ fn start(arguments: &Arguments, settings: AllSettings) -> Result<ExitCode, Strin
     signals::survive_hang_ups(log_hang_up).map_err(|error| format!("cannot handle SIGHUP: {error}"))?;
     #[cfg(feature = "planted")]
     keyval_faults::planted::plant(arguments.plant);
-    Ok(actors::run_with_all(settings, Some(cgroup::Watch::new(&arguments.cgroup_root, arguments.nodes_in_cgroup))))
+    Ok(actors::run(settings, Some(cgroup::Watch::new(&arguments.cgroup_root, arguments.nodes_in_cgroup))))
 }
 
 fn log_hang_up() {
@@ -111,7 +111,7 @@ fn log_hang_up() {
     );
 }
 
-fn log_memory_limits(settings: &AllSettings) {
+fn log_memory_limits(settings: &Settings) {
     if let Some(derived) = settings.derived_limits() {
         tracing::info!("{derived}");
     }

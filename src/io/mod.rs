@@ -1,19 +1,9 @@
-//! The node's sockets and streams, without any protocol, and the released paths of the other operating-system helpers.
+//! The node's sockets and streams, without any protocol.
 
-pub mod handshake_thread;
-pub mod privacy;
+pub(crate) mod handshake_thread;
+pub(crate) mod privacy;
 pub mod sockets;
-pub mod streams;
-pub mod tls;
+pub(crate) mod streams;
+pub(crate) mod tls;
 pub(crate) mod unix_socket;
-
-pub use keyval_os::{allocator, files};
-#[allow(deprecated)]
-pub use keyval_storage::deprecated::doubt;
-pub use keyval_storage::{corruption, journal};
-
-/// The monotonic clock and the wall clock.
-pub mod clock {
-    pub use keyval_os::clock::{now, wall_ms};
-}
 pub(crate) mod webhook;

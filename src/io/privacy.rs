@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::fs::Mode;
 
-use super::journal;
+use keyval_storage::journal;
 
 /// The permission bits of users outside the owner's group.
 const WORLD: u32 = 0o007;

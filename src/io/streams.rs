@@ -20,8 +20,6 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::sockets;
 use super::tls::{self, TlsReader, TlsStream, TlsWriter};
 
-pub use crate::deprecated::streams::*;
-
 /// The accept queue of a simulated listener: each connection with its remote address.
 #[cfg(test)]
 pub type AcceptQueue = UnboundedReceiver<(Stream, SocketAddr)>;

@@ -149,7 +149,7 @@ pub struct KeyName {
 impl KeyName {
     /// Builds the escaped and the hexadecimal form of a key.
     pub fn new(key: &[u8]) -> Self {
-        Self { text: escape(key), hex: key.iter().map(|byte| format!("{byte:02x}")).collect() }
+        Self { text: escape(key), hex: hex::encode(key) }
     }
 }
 

@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::changes::Changes;
 use keyval_types::{Epoch, Generation, RangeId, Stamp};
 
-pub use crate::deprecated::archive::*;
-
 /// The metadata of a node's archived copy of a range, available without reading the copy's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedCopy {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, MemoryMessage};
+use crate::client::Reply;
 use crate::request::is_default;
 use crate::write_id::WriteId;
 
@@ -43,7 +43,7 @@ pub struct CommandBatch {
 pub struct Numbering {
     /// The id of the first command.
     pub first: WriteId,
-    /// The batch is a single write, whose sender can take the reply from its own replica (guard G33 in docs/internals/protocol.md).
+    /// Always false. A head ignores it in the batches of 0.7.0, and replies as usual.
     pub is_from_tail: bool,
     /// The reads that a write to their range follows. Repeated, they could see that write.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -73,4 +73,51 @@ impl Positions {
     fn contains(&self, position: u8) -> bool {
         self.0[usize::from(position / 8)] & 1 << (position % 8) != 0
     }
+}
+
+/// The most commands in one [`CommandBatch`].
+pub const MAX_BATCH_COMMANDS: usize = 256;
+
+/// A message about memory limits from one store to others, of the same node or of another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryMessage {
+    /// The worker whose store it is for. None for all workers.
+    pub worker: Option<usize>,
+    /// The encoded content, which only stores read.
+    pub payload: Bytes,
+}
+
+impl MemoryMessage {
+    /// The workers that get the message on a node that has this many.
+    pub fn recipients(&self, workers: usize) -> std::ops::Range<usize> {
+        self.worker.map_or(0..workers, |worker| worker..worker.saturating_add(1).min(workers))
+    }
+}
+
+/// The replies of one worker thread on the head's node, which gets the commands of a batch that are for its ranges. It ran the first
+/// `replies.len()` of those, and none of the others.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct BatchReplies {
+    /// The id of the batch.
+    pub id: u64,
+    /// The index in the batch of each command that this worker got, one byte each. Empty if it got the whole batch.
+    pub positions: Bytes,
+    /// The reply length and statistics of each command that ran, in order.
+    pub replies: Vec<ReplyInfo>,
+    /// The encoded replies, concatenated.
+    pub encoded: Bytes,
+    /// The replies that are not in `encoded`: errors, which the client's node counts, and long replies, which that node encodes only
+    /// as fast as the client reads.
+    pub values: Vec<Reply>,
+}
+
+/// Describes one reply of [`BatchReplies`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplyInfo {
+    /// The reply's length in `BatchReplies::encoded`. Zero means that the reply is the next item of `BatchReplies::values` instead.
+    pub length: u32,
+    /// How long the command ran in nanoseconds, or zero if it is too cheap to time.
+    pub nanos: u64,
+    /// The command's keyspace hits and misses, if the batch set `counts_lookups`.
+    pub lookups: (u32, u32),
 }

@@ -10,8 +10,6 @@ use serde::{Deserialize, Serialize};
 use crate::writes::Writes;
 use keyval_types::{Epoch, NodeId, RangeId, Sequence, Stamp};
 
-pub use crate::deprecated::chain::*;
-
 /// The keyspace copies keys and values up to this size, so they may be slices of a shared buffer. It keeps longer ones by reference, so
 /// they need their own allocation. For a one-kilobyte value, that takes less memory than storing it inline.
 pub const MAX_COPIED_BYTES: usize = 960;

@@ -13,8 +13,6 @@ use serde::{Deserialize, Serialize};
 use crate::chain::{Change, ChangeRef, DataRef, RecordKind, Value};
 use crate::pool::Pool;
 
-pub use crate::deprecated::changes::*;
-
 /// A change with at least this many bytes of key and value is shared rather than copied into the buffer.
 pub const LARGE_CHANGE_BYTES: usize = 4 << 10;
 

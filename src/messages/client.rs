@@ -1,6 +1,4 @@
 //! Client requests and replies, independent of the port that they use.
-//!
-//! `RelayMessage`, `Outcome` and `NotApplied` are the forms of feature level 9. A node works with those of `request`.
 
 use std::fmt;
 use std::ops::Deref;
@@ -11,29 +9,6 @@ use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 
 use crate::chain::MAX_COPIED_BYTES;
-use keyval_types::{Epoch, RangeId};
-
-pub use crate::deprecated::client::*;
-
-/// One command for one range. Keyless commands that concern all ranges (`FLUSHALL`, `DBSIZE`, `SCAN`) are sent once per range.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
-    /// The range of the command's keys.
-    pub range: RangeId,
-    /// The command's name and arguments, as the client sent them.
-    pub words: CommandArgs,
-    /// Whether the command may change a key. If so, an unknown outcome is reported as `UNCERTAIN` instead of being retried.
-    pub write: bool,
-    /// Identifies the client's session on the node that it is connected to; the router fills it in. A head that has to delay a command
-    /// uses this to delay only that session's later commands, and not those of other clients.
-    #[serde(default)]
-    pub session: u64,
-}
-
-impl Request {
-    /// A bit of [`Request::session`] that marks the requests of a client in `CLIENT NO-TOUCH` mode. An older head ignores it.
-    pub const NO_TOUCH: u64 = 1 << 62;
-}
 
 /// A command's name and arguments. Clones share them, because the router keeps what it forwards and a command may have a million
 /// arguments. An empty list does not allocate.
@@ -140,20 +115,17 @@ impl Reply {
 
     /// A reply whose shape depends on the client's protocol. It needs feature level 9. It is held as two pairs that begin with a null
     /// array, as no other reply does.
-    #[doc(hidden)]
     pub fn by_protocol(resp2: Self, resp3: Self) -> Self {
         Self::Pairs(vec![(Self::NullArray, resp2), (Self::NullArray, resp3)])
     }
 
     /// Whether [`Self::by_protocol`] has built the reply.
-    #[doc(hidden)]
     #[inline]
     pub fn is_by_protocol(&self) -> bool {
         matches!(self, Self::Pairs(pairs) if matches!(pairs[..], [(Self::NullArray, _), _]))
     }
 
     /// What a client gets of a reply [by protocol](Self::by_protocol). Any other reply is returned as it is.
-    #[doc(hidden)]
     #[inline]
     pub fn in_protocol(&self, is_resp3: bool) -> &Self {
         match self {
@@ -189,55 +161,4 @@ impl Reply {
         };
         size_of::<Self>() + own
     }
-}
-
-/// Forwards commands from the node that a client is connected to, to the head of their range.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum RelayMessage {
-    /// A batch of commands to execute in order. Every command gets an outcome.
-    Carry {
-        /// Identifies the batch on this link. The sender never reuses it.
-        id: u64,
-        /// The forwarded commands, in the order in which to execute them.
-        requests: Vec<Request>,
-    },
-    /// The outcomes of a batch, in the order of its commands. They may be split over several messages.
-    Carried {
-        /// The id of the batch.
-        id: u64,
-        /// The index, within the batch, of the command that `outcomes[0]` belongs to.
-        from: u32,
-        /// One outcome per command.
-        outcomes: Vec<Outcome>,
-    },
-}
-
-/// The outcome of a command at the node that it was routed to.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The command was executed, or failed with an error that is meant for the client.
-    Replied(Reply),
-    /// The command was certainly not applied, and may be resent.
-    NotApplied(NotApplied),
-    /// The head ordered the write, but was removed from the chain before all replicas had it. It may or may not take effect.
-    Uncertain,
-}
-
-/// Why a node did not execute a command. In every case the command had no effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NotApplied {
-    /// The node is not the range's head. Carries the newest epoch of the range that the node knows.
-    NotHead(Epoch),
-    /// The node is the head, but could not serve the command within the waiting time that the setting `client.park` allows.
-    Held,
-    /// The node's queues are full.
-    Busy,
-}
-
-// These are epochs that no range reaches, so a router that does not know them backs off and sends the command again.
-impl NotApplied {
-    /// The command waits for a transaction that is advancing. The router gives it more time, and sends it again at once.
-    pub const LOCKED: Self = Self::NotHead(Epoch(u64::MAX));
-    /// Like [`NotApplied::LOCKED`], but the head has no room for the command, so the router holds it for a while first.
-    pub const LOCKED_NO_ROOM: Self = Self::NotHead(Epoch(u64::MAX - 1));
 }

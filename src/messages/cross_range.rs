@@ -11,11 +11,6 @@ use serde::{Deserialize, Serialize};
 use crate::chain::Change;
 use crate::pubsub::Publication;
 
-pub use crate::deprecated::cross_range::*;
-
-/// The first argument of a request that a coordinator sends to a head.
-pub const REQUEST_NAME: &[u8] = b"TXN";
-
 /// Identifies one attempt to run a cross-range transaction. A transaction that is rolled back and rerun gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AttemptId {

@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use keyval_types::{NodeId, Term};
 
-pub use crate::deprecated::election::*;
-
 /// A Raft message between two nodes on the roster. Fields with default values are omitted, because most messages are nearly empty
 /// heartbeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

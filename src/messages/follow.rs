@@ -6,9 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::chain::Change;
-use keyval_types::{Sequence, Slot, Stamp};
-
-pub use crate::deprecated::follow::*;
+use keyval_types::{FeatureLevel, RangeId, Sequence, Stamp};
 
 /// How far a client of `MESH FOLLOW` (a follower) has got in copying a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,11 +43,22 @@ pub struct HeadPosition {
     pub paused: Option<(u64, u64)>,
 }
 
-/// Builds the `MESH FOLLOW` command for the next changes of the range that contains `slot`. Without a position it starts from the
-/// beginning. With `last`, a follower that has all keys gets no later write than that.
-pub fn follow_command(slot: Slot, place: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
+/// How a reader names a range: `level:L:N`, where `L` is the highest feature level whose records it knows.
+pub fn range_name(range: RangeId) -> Bytes {
+    format!("level:{}:{range}", FeatureLevel::HIGHEST).into()
+}
+
+/// The level and the range in a [`range_name`].
+pub fn parse_range_name(name: &[u8]) -> Option<(FeatureLevel, RangeId)> {
+    let (level, range) = str::from_utf8(name).ok()?.strip_prefix("level:")?.split_once(':')?;
+    Some((FeatureLevel(level.parse().ok()?), RangeId(range.parse().ok()?)))
+}
+
+/// Builds the `MESH FOLLOW` command for the next changes of a range. Without a position it starts from the beginning. With `last`, a
+/// follower that has all keys gets no later write than that.
+pub fn follow_command(range: RangeId, place: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
     let text = |text: String| Bytes::from(text.into_bytes());
-    let mut arguments = vec![Bytes::from_static(b"MESH"), Bytes::from_static(b"FOLLOW"), text(slot.to_string())];
+    let mut arguments = vec![Bytes::from_static(b"MESH"), Bytes::from_static(b"FOLLOW"), range_name(range)];
     let Some(place) = place else { return arguments };
     arguments.extend([text(place.applied.epoch.to_string()), text(place.applied.sequence.to_string())]);
     if let Some(key) = &place.after {

@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
-pub use crate::deprecated::heartbeat::*;
-
 /// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
 pub const FULL_LEVEL: u16 = 1_000;
 
@@ -20,77 +18,8 @@ pub struct LeaseRequestId {
     pub number: u64,
 }
 
-/// The messages for failure detection and leases. They use the control connection between two nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HeartbeatMessage {
-    /// A heartbeat. One per interval covers all ranges that the two nodes share.
-    Beacon(HeartbeatPayload),
-    /// Grants the lease that the receiver requested in a heartbeat.
-    Grant(Grant),
-    /// The commander's liveness check before it declares a node suspect. Carries an id.
-    Probe(u64),
-    /// The reply to the probe with this id.
-    Probed(u64),
-    /// To the commander: the sender cannot reach a node. The report only triggers a probe; the commander decides.
-    Report {
-        /// The unreachable node.
-        about: NodeId,
-        /// The unreachable node's newest incarnation that the sender knows.
-        incarnation: Incarnation,
-        /// The symptom that makes the sender think that the node has failed.
-        why: FailureReason,
-    },
-    /// The sender is making progress with a large value, so commands that depend on it must not time out. Needs feature level 3.
-    Transferring {
-        /// For how many milliseconds the receiver should keep waiting, unless the sender repeats this message.
-        for_ms: u32,
-    },
-}
-
-/// The code of the entry in [`HeartbeatPayload::ailing`] with which a node asks the commander to move its ranges to other nodes.
+/// The code of the problem with which a node asks the commander to move its ranges to other nodes.
 pub const ARCHIVE_FAILED: &str = "ArchiveFailed";
-
-/// A heartbeat, which also requests leases and carries the sender's health.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeartbeatPayload {
-    /// The newest Raft term that the sender has learnt through Raft itself. A term learnt from heartbeats is never relayed, or stale
-    /// information could circulate forever.
-    pub term: Term,
-    /// The commander (Raft leader) of `term`, if the sender has learnt of it through Raft.
-    pub commander: Option<NodeId>,
-    /// The dictionary version the sender has adopted.
-    pub version: Version,
-    /// Asks the receiver to grant leases to the sender: for all ranges that the sender heads and the receiver replicates, and, if the
-    /// receiver is the commander, also for those of which the sender is the only serving replica.
-    pub ask: LeaseRequestId,
-    /// How many nodes the sender is in contact with, including itself. Elections prefer the better connected candidate.
-    pub hears: u16,
-    /// Descriptions of the sender's health problems. Empty if all its actors are healthy.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ailing: Vec<String>,
-    /// Bytes of keys and values that this incarnation has streamed to joining replicas.
-    #[serde(default)]
-    pub streamed: u64,
-    /// From the commander: the progress of rebalancing, while ranges are moving.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub progress: Option<Progress>,
-    /// The memory use of the sender's fullest store (one per worker thread), in thousandths of its limit. 0 if there is no limit.
-    #[serde(default)]
-    pub filled: u16,
-    /// From the commander: the health problems that some other nodes have reported.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub others_ailing: Vec<(NodeId, Vec<String>)>,
-    /// The memory use of each of the sender's stores (one per worker thread), if it has several and one is full. If empty, `filled`
-    /// applies to all the sender's ranges.
-    #[serde(default, skip_serializing_if = "MemoryLevels::is_empty")]
-    pub stores: MemoryLevels,
-    /// The sender's wall clock, in milliseconds since the Unix epoch. Sent from feature level 7.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub wall_ms: Option<u64>,
-    /// From the commander: nodes whose wall clock is far from its own, and by how many milliseconds each is ahead.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub skewed_clocks: Vec<(NodeId, i64)>,
-}
 
 /// The memory use of each store (one per worker thread) of a node, in thousandths of the store's limit. One that has room is
 /// listed as 0.

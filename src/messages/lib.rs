@@ -10,15 +10,11 @@ pub mod changes;
 pub mod client;
 pub mod collections;
 pub mod config;
-#[doc(hidden)]
 pub mod cross_range;
-mod deprecated;
 pub mod election;
 pub mod events;
 pub mod flushes;
 pub mod follow;
-#[doc(hidden)]
-pub mod forwarding;
 pub mod heartbeat;
 pub mod joining;
 pub mod monitoring;
@@ -28,7 +24,6 @@ pub mod ownership;
 pub mod peer;
 pub mod pool;
 pub mod pubsub;
-#[doc(hidden)]
 pub mod replies;
 pub mod request;
 pub mod response;
@@ -36,7 +31,6 @@ pub mod rewind;
 pub mod scripts;
 pub mod shard_log;
 mod shared_causes;
-#[doc(hidden)]
 pub mod statistics;
 pub mod status;
 pub mod tasks;

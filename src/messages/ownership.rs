@@ -13,8 +13,6 @@ use crate::scripts::ScriptChange;
 use crate::tasks::Task;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
 
-pub use crate::deprecated::ownership::*;
-
 /// The settings that all nodes of a mesh must agree on. They are stored in the dictionary, and start as the founding node's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshSettings {

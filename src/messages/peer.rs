@@ -1,20 +1,10 @@
-//! The peer protocol: the handshake, and the envelope for all messages after it.
+//! The lanes and the handshake of the peer protocol.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::chain::ChainFrame;
-use crate::client::RelayMessage;
-use crate::election::ElectionMessage;
-use crate::forwarding::BatchMessage;
-use crate::heartbeat::HeartbeatMessage;
-use crate::monitoring::MonitoringMessage;
-use crate::ownership::OwnershipMessage;
-use crate::pubsub::PubSubMessage;
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
-
-pub use crate::deprecated::peer::*;
 
 /// The first bytes of every peer connection.
 pub const MAGIC: [u8; 4] = *b"KVL1";
@@ -33,39 +23,6 @@ pub enum Lane {
     Data,
     /// Snapshots and chunks of ranges.
     Bulk,
-}
-
-/// A message after the handshake. The connection identifies the sender and its incarnation.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum PeerMessage {
-    /// Raft messages.
-    Election(ElectionMessage),
-    /// Heartbeats, leases and probes.
-    Heartbeat(HeartbeatMessage),
-    /// Orders to the commander and their answers.
-    Ownership(OwnershipMessage),
-    /// Replication of one range.
-    Chain(ChainFrame),
-    /// Forwarded client commands and their outcomes.
-    Relay(RelayMessage),
-    /// Subscriptions, published messages and invalidations.
-    PubSub(PubSubMessage),
-    /// Events and reports for operators.
-    Monitoring(MonitoringMessage),
-    /// Clients' commands and their replies as RESP bytes.
-    Batch(BatchMessage),
-}
-
-impl PeerMessage {
-    /// The connection lane (control, data or bulk) on which this message must be sent.
-    pub fn lane(&self) -> Lane {
-        match self {
-            Self::Election(message) if message.is_bulk() => Lane::Bulk,
-            Self::Election(_) | Self::Heartbeat(_) | Self::Ownership(_) | Self::Monitoring(_) => Lane::Control,
-            Self::Chain(frame) if frame.is_bulk() => Lane::Bulk,
-            Self::Chain(_) | Self::Relay(_) | Self::Batch(_) | Self::PubSub(_) => Lane::Data,
-        }
-    }
 }
 
 /// The first handshake message, from the node that dialled (the caller). No other traffic is accepted until the handshake has

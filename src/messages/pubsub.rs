@@ -83,24 +83,3 @@ impl Announcement {
         }
     }
 }
-
-/// A pub/sub message between two nodes: subscriptions in one direction, and the matching messages in the other.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PubSubMessage {
-    /// The subscriptions of the sender's clients. Sent by the node that dialled the connection.
-    Interests {
-        /// Rises with each subscription update that the sending process makes, so that the receiver can confirm it.
-        version: u64,
-        /// True in the first message on a connection, which lists all subscriptions. Later messages list only those that changed.
-        is_complete: bool,
-        /// The channels, patterns and key prefixes that the sender's clients subscribe to.
-        interests: Vec<Interest>,
-    },
-    /// Acknowledges `Interests`: the receiver's subscription updates up to `version` are in effect on the sending node.
-    Confirmed {
-        /// The `version` of the newest [`PubSubMessage::Interests`] that has been applied.
-        version: u64,
-    },
-    /// The published messages and invalidations that match the receiver's subscriptions, in order.
-    Announce(Vec<Announcement>),
-}

@@ -6,7 +6,7 @@
 //!
 //! The node is eight big-endian bytes, the kind is one byte, and the other fields are LEB128 numbers. The distance is the number minus the
 //! sender's low-water mark. An integer's payload is its zigzag form. That of a bulk string or of CBOR is a length and the bytes.
-//! The top bit of the kind marks an entry that the tail answers (guard G33). Sequences never decrease.
+//! The top bit of the kind, which release 0.7.0 may set, is ignored. Sequences never decrease.
 //! Eviction floors have the sequence zero, so they come first.
 
 use bytes::BufMut;
@@ -21,7 +21,7 @@ const BULK: u8 = 3;
 const CBOR: u8 = 4;
 const TOO_LARGE: u8 = 5;
 const FLOOR: u8 = 6;
-const FOR_TAIL: u8 = 0x80;
+const IGNORED_BIT: u8 = 0x80;
 
 /// The most bytes of an entry, without those of a bulk string or of CBOR.
 const MAX_HEADER_BYTES: usize = 8 + 1 + 5 + 5 * 10;
@@ -31,23 +31,30 @@ const MAX_HEADER_BYTES: usize = 8 + 1 + 5 + 5 * 10;
 pub struct ReplyEntry<'a> {
     /// The write with which the entry travels: the command's own, or else the range's next.
     pub sequence: Sequence,
+    /// The sender's node.
     pub node: NodeId,
+    /// That node's incarnation.
     pub incarnation: Incarnation,
+    /// The sender's number within its node.
     pub source: u32,
+    /// The number that the sender gave the command.
     pub number: u64,
     /// The sender's low-water mark. At most `number`.
     pub low_water: u64,
+    /// The reply, or why there is none.
     pub reply: StoredReply<'a>,
-    /// Whether the head sends no reply, because the sender's node is the tail and takes it from this entry.
-    pub is_for_tail: bool,
 }
 
 /// What an entry holds. The frequent replies have compact forms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoredReply<'a> {
+    /// The status `OK`.
     Ok,
+    /// A null reply.
     Null,
+    /// An integer reply.
     Integer(i64),
+    /// A bulk string.
     Bulk(&'a [u8]),
     /// Any other reply.
     Cbor(&'a [u8]),
@@ -75,18 +82,17 @@ impl<'a> ReplyEntry<'a> {
         for number in [self.incarnation.0, self.source.into(), self.number, self.number - self.low_water] {
             put_number(text, number);
         }
-        let mark = if self.is_for_tail { FOR_TAIL } else { 0 };
         match self.reply {
-            StoredReply::Ok => text.put_u8(OK | mark),
-            StoredReply::Null => text.put_u8(NULL | mark),
+            StoredReply::Ok => text.put_u8(OK),
+            StoredReply::Null => text.put_u8(NULL),
             StoredReply::Integer(integer) => {
-                text.put_u8(INTEGER | mark);
+                text.put_u8(INTEGER);
                 put_number(text, ((integer << 1) ^ (integer >> 63)).cast_unsigned());
             }
-            StoredReply::Bulk(bytes) => put_payload(text, BULK | mark, bytes),
-            StoredReply::Cbor(bytes) => put_payload(text, CBOR | mark, bytes),
-            StoredReply::TooLarge => text.put_u8(TOO_LARGE | mark),
-            StoredReply::Floor => text.put_u8(FLOOR | mark),
+            StoredReply::Bulk(bytes) => put_payload(text, BULK, bytes),
+            StoredReply::Cbor(bytes) => put_payload(text, CBOR, bytes),
+            StoredReply::TooLarge => text.put_u8(TOO_LARGE),
+            StoredReply::Floor => text.put_u8(FLOOR),
         }
     }
 
@@ -101,7 +107,7 @@ impl<'a> ReplyEntry<'a> {
         let number = take_number(&mut rest)?;
         let low_water = number.checked_sub(take_number(&mut rest)?)?;
         let kind = *rest.split_off_first()?;
-        let reply = match kind & !FOR_TAIL {
+        let reply = match kind & !IGNORED_BIT {
             OK => StoredReply::Ok,
             NULL => StoredReply::Null,
             INTEGER => {
@@ -114,11 +120,7 @@ impl<'a> ReplyEntry<'a> {
             FLOOR => StoredReply::Floor,
             _ => return None,
         };
-        let is_for_tail = kind & FOR_TAIL != 0;
-        Some((
-            Self { sequence, node, incarnation, source, number, low_water, reply, is_for_tail },
-            text.len() - rest.len(),
-        ))
+        Some((Self { sequence, node, incarnation, source, number, low_water, reply }, text.len() - rest.len()))
     }
 }
 
@@ -130,26 +132,6 @@ pub fn entries(mut text: &[u8]) -> impl Iterator<Item = (ReplyEntry<'_>, usize)>
         text = &text[length..];
         Some((entry, length))
     })
-}
-
-/// Sets [`ReplyEntry::is_for_tail`] in the entry at the start of `text`, if it has a reply. Returns whether it did.
-#[inline]
-pub fn mark_for_tail(text: &mut [u8]) -> bool {
-    let Some(offset) = offset_of_kind(text) else { return false };
-    let Some(kind) = text.get_mut(offset).filter(|kind| **kind < TOO_LARGE) else { return false };
-    *kind |= FOR_TAIL;
-    true
-}
-
-#[inline]
-fn offset_of_kind(text: &[u8]) -> Option<usize> {
-    let mut rest = text;
-    take_number(&mut rest)?;
-    take_node(&mut rest)?;
-    for _ in 0..4 {
-        take_number(&mut rest)?;
-    }
-    Some(text.len() - rest.len())
 }
 
 /// Whether `text` holds nothing but valid entries, in order.
@@ -192,8 +174,7 @@ mod tests {
     fn encoded(sequence: u64, reply: StoredReply<'_>) -> Vec<u8> {
         let (sequence, node, incarnation) = (Sequence(sequence), NodeId(1), Incarnation(1));
         let mut text = Vec::new();
-        ReplyEntry { sequence, node, incarnation, source: 0, number: 1, low_water: 0, reply, is_for_tail: false }
-            .put(&mut text);
+        ReplyEntry { sequence, node, incarnation, source: 0, number: 1, low_water: 0, reply }.put(&mut text);
         text
     }
 
@@ -212,19 +193,12 @@ mod tests {
             let reply = [StoredReply::Ok, Null, Integer(integer), Bulk(&bytes), Cbor(&bytes), TooLarge, Floor][kind];
             let (sequence, node, incarnation) = (Sequence(numbers[0]), NodeId(numbers[1]), Incarnation(numbers[2]));
             let (number, low_water) = (numbers[3].max(numbers[4]), numbers[3].min(numbers[4]));
-            let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply, is_for_tail: false };
+            let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply };
             let mut text = Vec::new();
             entry.put(&mut text);
             prop_assert!(text.len() <= entry.max_encoded_len());
             prop_assert_eq!(ReplyEntry::read(&text), Some((entry, text.len())));
             prop_assert!((0..text.len()).all(|cut| ReplyEntry::read(&text[..cut]).is_none()));
-
-            let is_for_tail = !matches!(reply, TooLarge | Floor);
-            let (marked, mut expected) = (ReplyEntry { is_for_tail, ..entry }, Vec::new());
-            marked.put(&mut expected);
-            prop_assert_eq!(mark_for_tail(&mut text), is_for_tail);
-            prop_assert_eq!(&text, &expected);
-            prop_assert_eq!(ReplyEntry::read(&text), Some((marked, text.len())));
         }
 
         #[test]

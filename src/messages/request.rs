@@ -7,7 +7,7 @@ use bytes::Bytes;
 use keyval_types::{Address, Epoch, Incarnation, RangeId};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{CommandArgs, Reply, Request};
+use crate::client::{CommandArgs, Reply};
 use crate::response::{Rejection, Response};
 use crate::write_id::WriteId;
 
@@ -122,7 +122,7 @@ impl RangeRequest {
     #[inline]
     pub fn range(&self) -> RangeId {
         debug_assert!(!self.is_spanning(), "{self:?} is for the coordinator");
-        self.to.to_released()
+        self.to.id()
     }
 
     /// Whether the request is for the coordinator.
@@ -140,17 +140,6 @@ impl RangeRequest {
     /// The same request, as planned by this version of the key groups.
     pub fn planned_by(self, groups: u64) -> Self {
         Self { groups, ..self }
-    }
-}
-
-/// The requests that run these commands.
-pub fn requests_of(commands: Vec<Request>) -> Vec<RangeRequest> {
-    commands.into_iter().map(RangeRequest::from).collect()
-}
-
-impl From<Request> for RangeRequest {
-    fn from(Request { range, words, write, session }: Request) -> Self {
-        Self { session, ..Self::command(Address::from_released(range), words, write) }
     }
 }
 
@@ -207,11 +196,6 @@ pub enum BatchKind {
     Snapshot,
     /// Copies small values without locks, for scripts to run on. Needs feature level 11.
     Fetch,
-}
-
-impl BatchKind {
-    /// The kinds that have a legacy form, indexed by their numbers.
-    pub const ALL: [Self; 3] = [Self::Resolve, Self::Prepare, Self::Snapshot];
 }
 
 /// Names one blocking command among those of a node.

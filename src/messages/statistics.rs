@@ -55,11 +55,6 @@ impl Config {
     /// The `CONFIG` parameter name for [`Config::percentiles`].
     pub const PERCENTILES: &str = "latency-tracking-info-percentiles";
 
-    /// Whether a `CONFIG` parameter in [`RuntimeConfig::remembered`] configures a command log or latency tracking.
-    pub fn has_parameter(name: &str) -> bool {
-        name.starts_with("commandlog-") || name.starts_with("latency-")
-    }
-
     /// Overrides a node's own parameters with those that `CONFIG SET` has set. One that is set to `default` keeps the node's value.
     pub fn with(mut self, config: &RuntimeConfig) -> Self {
         fn parsed<T: FromStr>(config: &RuntimeConfig, name: &str) -> Option<T> {

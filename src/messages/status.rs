@@ -3,11 +3,11 @@
 //!
 //! Ids are hexadecimal strings, because not every JSON parser preserves 64-bit integers.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::heartbeat::Progress;
-
-pub use crate::deprecated::status::*;
 
 /// A node's id and display name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -136,6 +136,9 @@ pub struct Nodes {
     /// The feature level. Absent before the node has joined a mesh, and in replies of release 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level: Option<FeatureLevelStatus>,
+    /// The shards of each node, by its id.
+    #[serde(default)]
+    pub shards: BTreeMap<String, ShardCounts>,
 }
 
 /// One node of the roster.
@@ -181,7 +184,7 @@ pub struct NodeStatus {
 }
 
 /// `MESH MAP`: the replicas of all ranges. Adjacent ranges with the same replicas are merged into one run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Map {
     /// The dictionary version that the reply reflects.
     pub version: u64,
@@ -192,6 +195,61 @@ pub struct Map {
     /// The databases that keep all their keys in one range (pinned databases), in the order of their ranges.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<PinnedDatabase>,
+    /// The ranges of the key groups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<GroupRange>,
+    /// The ranges that hold no keys now, and are kept for key groups or a pinned database 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spare_ranges: Vec<u16>,
+    /// Tells whether keys have changed their ranges.
+    #[serde(default)]
+    pub layout: KeyLayout,
+    /// The shards with several ranges. Any other range is a shard of its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<ShardRanges>,
+}
+
+/// The field `layout` of `MESH MAP`. No key has changed its range between two equal layouts that are
+/// not moving.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyLayout {
+    /// The version of the table of key groups.
+    pub version: u64,
+    /// Whether keys are joining or leaving a group.
+    pub moving: bool,
+}
+
+/// The shards of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardCounts {
+    /// The shards that the node heads.
+    pub heads: usize,
+    /// The shards of which it is a replica, including those that it heads or is loading.
+    pub holds: usize,
+}
+
+/// A shard with several ranges.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardRanges {
+    /// Its first range.
+    pub id: u16,
+    /// All its ranges.
+    pub ranges: Vec<u16>,
+    /// Its replicas, head first.
+    pub holders: Vec<ReplicaStatus>,
+}
+
+/// The range of a key group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupRange {
+    /// The group's name.
+    pub name: String,
+    /// The number of the range.
+    pub range: u16,
+    /// Whether it accepts commands.
+    pub served: bool,
+    /// Its replicas, head first.
+    pub holders: Vec<ReplicaStatus>,
 }
 
 /// A database that keeps all its keys in one range, and that range's replicas.

@@ -119,28 +119,24 @@ impl Writes {
     }
 
     /// Adds the encoded [`Target`] of each write.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_targets(self, targets: Bytes) -> Self {
         Self { targets, ..self }
     }
 
     /// The encoded [`Target`] of each write, or nothing.
-    #[doc(hidden)]
     #[inline]
     pub fn targets(&self) -> &[u8] {
         &self.targets
     }
 
     /// The range of each write, if they have targets.
-    #[doc(hidden)]
     #[inline]
     pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
         self.targets.as_chunks().0.iter().copied().filter_map(Target::from_bytes).map(|target| target.range)
     }
 
     /// Like [`Writes::iter_after`], with the target of each write in the shard that begins at this range.
-    #[doc(hidden)]
     pub fn entries_after(
         &self,
         previous: Stamp,
@@ -152,21 +148,18 @@ impl Writes {
     }
 
     /// Adds encoded entries of the reply log.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_replies(self, replies: Bytes) -> Self {
         Self { replies, ..self }
     }
 
     /// The encoded entries of the reply log.
-    #[doc(hidden)]
     #[inline]
     pub fn replies(&self) -> &[u8] {
         &self.replies
     }
 
     /// Adds the version of the head's table of key groups.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn with_groups_version(mut self, version: u64) -> Self {
@@ -175,7 +168,6 @@ impl Writes {
     }
 
     /// The version of the head's table of key groups.
-    #[doc(hidden)]
     #[inline]
     pub fn groups_version(&self) -> u64 {
         self.groups
@@ -187,13 +179,11 @@ impl Writes {
     }
 
     /// Like [`Writes::read`], with entries of the reply log.
-    #[doc(hidden)]
     pub fn read_with_replies(text: Bytes, replies: Bytes) -> Option<Self> {
         Self::read_with_targets(text, replies, Bytes::new())
     }
 
     /// Like [`Writes::read_with_replies`], with the targets of the writes.
-    #[doc(hidden)]
     pub fn read_with_targets(text: Bytes, replies: Bytes, targets: Bytes) -> Option<Self> {
         Self::try_from(UncheckedWrites { text, apart: Vec::new(), replies, groups: 0, targets }).ok()
     }

@@ -30,7 +30,7 @@ mod packages;
 #[path = "../../crates/storage/src/archive/postgres/server.rs"]
 mod postgres;
 
-use keyval::cli::chaos::proxy;
+use keyval_chaos::proxy;
 use support::{client, mesh, values};
 
 /// How often a story repeats its fault.

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use keyval_settings::{AllSettings, Sources};
+use keyval_settings::{Settings, Sources};
 use tempfile::TempDir;
 
 const HOSTS: &str = "10.0.0.1,10.0.0.2,10.0.0.3";
@@ -50,7 +50,7 @@ impl Desk {
         assert!(before == files(self.0.path()), "{line} has changed a file");
     }
 
-    fn settings(&self, folder: &str) -> AllSettings {
+    fn settings(&self, folder: &str) -> Settings {
         let file = Some(self.path(folder).join("keyval.toml"));
         let sources = Sources { file, environment: Some(Vec::new()), flags: Vec::new() };
         keyval_settings::load_with_warnings(&sources, &mut Vec::new()).unwrap()
@@ -103,8 +103,8 @@ fn each_host_gets_a_private_folder_that_works_wherever_it_is_moved() {
     assert_eq!(second.tls.cert, Some(desk.path("moved here/node.crt")));
     assert_eq!(second.mesh.join, ["10.0.0.1:17000", "10.0.0.2:17000", "10.0.0.3:17000"]);
     assert_eq!((second.node.zone.as_str(), second.memory.max), ("y", 1 << 30));
-    assert_eq!(second.alerts_webhook.0, "https://pager.test/hook");
-    assert!(second.backup.plan().is_some() && second.client_extended_redis_compatibility);
+    assert_eq!(second.alerts.webhook.0, "https://pager.test/hook");
+    assert!(second.backup.plan().is_some() && second.client.extended_redis_compatibility);
     assert!(desk.settings("mesh/10.0.0.1").mesh.found && !second.mesh.found);
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_dispatch::connection::run;
 use keyval_dispatch::key_walk::{KeyWalk, Step};
 use keyval_dispatch::statistics::CommandStats;

@@ -3,7 +3,6 @@
 //! After a release, add its chart to `RELEASES` and to the fixtures:
 //! `git archive --prefix=keyval/ TAG:docker/kubernetes/chart | gzip -9n > tests/fixtures/chart-VERSION.tar.gz`
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
@@ -224,34 +223,6 @@ fn a_zone_in_extra_env_replaces_the_label_in_a_new_release() {
     let manifest = helm.render(&json!({"extraEnv": [zone]}));
     let zones = items(&manifest.container()["env"]).iter().filter(|variable| variable["name"] == zone["name"]);
     assert_eq!(zones.collect::<Vec<_>>(), [&zone]);
-}
-
-/// The names of the settings with which a pod starts its node, if its image has this release.
-fn settings_given_to(version: &str, manifest: &Manifest) -> BTreeSet<String> {
-    let image = tempfile::tempdir().expect("a folder");
-    let source = image.path().join("script");
-    let script = format!("#!/bin/sh\nif [ $1 = --version ]; then echo keyval {version}; else export -p; fi\n");
-    fs::write(&source, script).expect("a writable folder");
-    // A file that this process has written cannot be run while the child of another test inherits it.
-    run(Command::new("install").arg(&source).arg(image.path().join("keyval")));
-    let mut command = Command::new("/bin/sh");
-    command.args(["-c", text(&manifest.container()["args"][0])]);
-    let printed = run(command.env_clear().envs(manifest.environment(0)).env("PATH", image.path()));
-    printed.split([' ', '=']).filter(|word| word.starts_with("KEYVAL__")).map(str::to_owned).collect()
-}
-
-#[test]
-fn a_pinned_image_gets_the_same_settings_as_from_its_own_chart() {
-    let Some(helm) = Helm::find() else { return };
-    let values = json!({"image": {"tag": "build-77"}, "zone": {"from": "none"}});
-    let current = helm.render(&values);
-    for version in RELEASES {
-        let values = if version == "0.2.0" { json!({}) } else { values.clone() };
-        let own = settings_given_to(version, &Release::install(&helm, version, values).manifest);
-        assert!(own.contains("KEYVAL__MESH__JOIN"), "{own:?}");
-        assert_eq!(settings_given_to(version, &current), own, "{version}");
-    }
-    assert!(settings_given_to(env!("CARGO_PKG_VERSION"), &current).contains("KEYVAL__NODE__LINGER"));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::Ledger;
 use keyval_messages::changes::{put_change, read_all};
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken, REQUEST_NAME};
+use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken};
 use keyval_messages::node::DataLink;
 use keyval_messages::pubsub::Publication;
 use keyval_messages::request::{BatchKind, RangeRequest};
@@ -85,7 +85,6 @@ fn requests_and_replies_keep_their_bytes() {
         .cbor(case("Ran-with-plan", ran))
         .cbor(case("Run-with-groups", grouped))
         .cbor(case("Read/whole", Step::Read(whole)));
-    golden.bytes("request-name", REQUEST_NAME);
     golden.finish();
 }
 
@@ -171,7 +170,7 @@ fn a_fetch_and_checked_commands_keep_their_bytes() {
         total: 16,
         pin_zero: false,
         events: KeyspaceEvents::NONE,
-        level: FeatureLevel::SHARD_INTENTS,
+        level: FeatureLevel::OLDEST_LIVE,
         groups: None,
     };
     let scripting = &|| Scripting::on_worker(Arc::default(), None, false);

@@ -52,17 +52,17 @@ impl Golden {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/golden").join(file);
         let text = fs::read_to_string(path).expect("the golden file exists");
         let lines = text.lines().map(|line| line.split_once(' ').expect("a name, then bytes"));
-        let unused = lines.map(|(name, bytes)| (name.to_owned(), from_hex(bytes))).collect();
+        let unused = lines.map(|(name, bytes)| (name.to_owned(), hex::decode(bytes).expect("hexadecimal"))).collect();
         Self { file, unused, missing: Vec::new() }
     }
 
     /// Checks bytes that the current build produced, and returns the recorded ones.
     pub fn bytes(&mut self, name: &str, produced: &[u8]) -> Vec<u8> {
         let Some(recorded) = self.unused.remove(name) else {
-            self.missing.push(format!("{name} {}", to_hex(produced)));
+            self.missing.push(format!("{name} {}", hex::encode(produced)));
             return produced.to_vec();
         };
-        assert_eq!(to_hex(produced), to_hex(&recorded), "the encoding of {name} changed");
+        assert_eq!(hex::encode(produced), hex::encode(&recorded), "the encoding of {name} changed");
         recorded
     }
 
@@ -88,12 +88,4 @@ impl Golden {
         assert!(self.missing.is_empty(), "append to golden/{}:\n{}\n", self.file, self.missing.join("\n"));
         assert!(self.unused.is_empty(), "lines of golden/{} without a case: {:?}", self.file, self.unused.keys());
     }
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn from_hex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal")).collect()
 }

@@ -1,15 +1,11 @@
-//! The changes of the key groups and memory rules in the Raft log, their table in a snapshot, and the requests and replies of a move.
+//! The changes of the key groups and memory rules in the Raft log, their table in a snapshot, and the reply that lists moving keys.
 
-use bytes::Bytes;
-use keyval_control::groups::{Affinity, Footprint, Footprints, GroupChange};
-use keyval_control::memory_rules::{MemoryRule, RuleEdit, Scope, Target, Update};
+use keyval_dictionary::groups::{Affinity, Footprint, Footprints, GroupChange};
+use keyval_dictionary::memory_rules::{MemoryRule, RuleEdit, Scope, Target, Update};
 use keyval_engine::commands::groups::{GroupOrigin, GroupTable, Listing, Pattern, RuleState};
 use keyval_messages::ownership::{Command, Replica, ReplicaState};
-use keyval_messages::request::{RangeOperation, RangeRequest};
-use keyval_messages::response::Rejection;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
-use keyval_wire::legacy;
-use keyval_wire::legacy::requests::{encode_request, encode_response};
+use keyval_wire::codec;
 
 use super::golden::{Golden, case, wrap};
 use super::raft::{apply, dictionary};
@@ -19,18 +15,13 @@ fn patterns() -> Vec<Pattern> {
     vec![Pattern::Prefix("q:".into()), Pattern::Key("jobs".into())]
 }
 
-/// The change as releases store it.
+/// The change as release 0.3.0 stored it.
 fn command(change: &GroupChange) -> Command {
-    legacy::control::encode_proposal(change.to_proposal())
+    Command::Configure { key: "groups.change".into(), value: hex::encode(codec::encode(change)) }
 }
 
 fn add(name: &str, patterns: Vec<Pattern>) -> GroupChange {
     GroupChange::Add { name: name.into(), patterns, origin: GroupOrigin::Learned, reason: "busy".into() }
-}
-
-/// The arguments of a request at feature level 9.
-fn words(request: RangeRequest) -> Vec<Bytes> {
-    encode_request(request).words.to_vec()
 }
 
 #[test]
@@ -73,7 +64,7 @@ fn key_groups_keep_their_bytes() {
     apply(&mut followed, &Command::CreateRanges { first: RangeId(16), chains: vec![vec![holder]; 17] });
     let affinity = Affinity { node: B, percent: 90, commands: 5_000, changes: 2 };
     apply(&mut followed, &command(&GroupChange::Follow(RangeId(32), affinity)));
-    let mut golden = Golden::open("groups.txt")
+    let golden = Golden::open("groups.txt")
         .cbor(wrap(changes, |change| command(&change)))
         .cbor(variants!(Pattern: Prefix(KEY), Key(KEY), All))
         .cbor(variants!(RuleState: Joining, Settled, Leaving))
@@ -85,14 +76,6 @@ fn key_groups_keep_their_bytes() {
         .cbor(variants!(Scope: Database(database), Group(RANGE)))
         .cbor(variants!(Target: Scope(Scope::Group(RANGE)), Group("jobs".into())))
         .cbor(case("Update", vec![Update::Keep, Update::Clear, Update::Set(7_u64)]))
-        .cbor(case(
-            "versioned",
-            words(RangeRequest::command(RANGE, vec![Bytes::from("DBSIZE")].into(), false).planned_by(7)),
-        ))
-        .cbor(case("Listing/request", words(Listing::request(RANGE, 7, 256, 100))))
-        .cbor(case("Listing/reply", Listing { cursor: 512, keys: vec![KEY] }.into_reply()))
-        .cbor(case("relocated", encode_response(Rejection::Relocated.into())))
-        .cbor(case("stale", encode_response(Rejection::Stale.into())));
-    golden.bytes("pull-name", &words(RangeRequest::without_command(RANGE, RangeOperation::Pull(Vec::new()), true))[0]);
+        .cbor(case("Listing/reply", Listing { cursor: 512, keys: vec![KEY] }.into_reply()));
     golden.finish();
 }

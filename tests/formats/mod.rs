@@ -21,5 +21,6 @@ mod raft;
 mod requests;
 mod samples;
 mod search;
+mod services;
 mod shards;
 mod storage;

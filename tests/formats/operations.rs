@@ -1,6 +1,6 @@
 //! The reports and overrides in the Raft log and its snapshots, and the messages of continuous backups and traces.
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::node::figures::{CommandFigures, GetFigures, NodeFigures};
 use keyval_messages::node::report::{
     Deliveries, Disturbance, FlushCommand, FlushDeletion, FlushReport, Follower, FollowerProgress, KeptFlushes,
@@ -18,7 +18,7 @@ use keyval_types::{Epoch, FeatureLevel, Incarnation, NodeId, RangeId, Sequence, 
 
 use super::golden::{Golden, case, wrap};
 use super::samples::{A, MESH, candidate, settings};
-use keyval_control::log_entry;
+use keyval_dictionary::log_entry;
 
 const POSITION: Stamp = Stamp { epoch: Epoch(2), sequence: Sequence(300) };
 
@@ -59,7 +59,7 @@ fn reports_logs_and_traces_keep_their_bytes() {
     for (_, report) in &reports {
         let proposal = Some(Proposal::Report(Box::new(report.clone())));
         let entry = LogEntry { wall_ms: Some(1), observations: Vec::new(), proposal };
-        log_entry::replay(&log_entry::encode(entry, FeatureLevel::SEARCH), &mut dictionary).unwrap();
+        log_entry::replay(&log_entry::encode(entry), &mut dictionary).unwrap();
     }
     assert!(dictionary.operations().is_read_only() && dictionary.operations().has_backup_log());
 
@@ -124,7 +124,7 @@ fn reports_of_flushes_and_deliveries_keep_their_bytes() {
         let mut dictionary = Dictionary::bootstrap_at(level, MESH, settings(), candidate(A));
         for proposal in &proposals {
             let entry = LogEntry { wall_ms: Some(1), observations: Vec::new(), proposal: Some(proposal.clone()) };
-            log_entry::replay(&log_entry::encode(entry, level), &mut dictionary).unwrap();
+            log_entry::replay(&log_entry::encode(entry), &mut dictionary).unwrap();
         }
         dictionary
     };

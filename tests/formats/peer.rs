@@ -1,52 +1,33 @@
 //! Frames between nodes after the handshake.
 
-use std::time::Duration;
-
-use bytes::BytesMut;
-use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
+use keyval_engine::commands::blocking::BlockingReply;
 use keyval_engine::commands::transaction;
 use keyval_messages::chain::{
     ChainFrame, ChainMessage, Change, IntervalDigest, ReplicaDigest, ReplicatedCommand, Write,
 };
-use keyval_messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Payload};
 use keyval_messages::events::EventKind;
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage, ReplyInfo};
-use keyval_messages::heartbeat::{
-    FailureReason, Grant, HeartbeatMessage, HeartbeatPayload, LeaseRequestId, MemoryLevels, Progress,
+use keyval_messages::heartbeat::{FailureReason, Grant, LeaseRequestId, MemoryLevels, Progress};
+use keyval_messages::monitoring::ReportRequest;
+use keyval_messages::node::{
+    BrokerMessage, Call, ControlMessage, HealthProblem, HeartbeatBody, LivenessMessage, NodeMessage, ServiceMessage,
 };
-use keyval_messages::monitoring::{MonitoringMessage, ReportRequest};
 use keyval_messages::ownership::{Order, OwnershipMessage};
-use keyval_messages::peer::PeerMessage;
-use keyval_messages::pubsub::{Announcement, Interest, PubSubMessage, Publication, Topic};
-use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
+use keyval_messages::pubsub::{Announcement, Interest, Publication, Topic};
+use keyval_messages::request::{Outcome, RangeRequest, RelayMessage};
 use keyval_messages::tasks::Task;
 use keyval_messages::writes::{WriteRef, Writes, put_write};
 use keyval_types::{Epoch, Incarnation, Sequence};
-use keyval_wire::codec;
-use keyval_wire::frame::{self, Frames};
-use keyval_wire::legacy::requests::encode_request;
 
-use super::golden::{Cases, Golden, case, wrap};
+use super::golden::{Cases, case, wrap};
+use super::requests;
 use super::samples::*;
 
-/// Checks whole frames. The hand-written encodings of frequent messages must also agree with the general codec.
-fn check_frames(file: &'static str, cases: Cases<PeerMessage>) {
-    let encode = |message: &PeerMessage| {
-        let mut buffer = BytesMut::new();
-        frame::push_message(message, &mut buffer).expect("the frame fits");
-        assert_eq!(buffer[4..], codec::encode(message), "{message:?}");
-        buffer.to_vec()
-    };
-    let decode = |bytes: &[u8], expected: &PeerMessage| {
-        let lane = expected.lane();
-        let body = Frames::of(lane).next(&mut bytes.into()).expect("a valid frame").expect("a whole frame");
-        assert_eq!(codec::decode(&body).as_ref(), Ok(expected));
-        frame::message(&body, lane).expect("a message")
-    };
-    // A receiver refuses a message on the wrong lane, so the lane is part of the format.
+/// A receiver refuses a message on the wrong lane, so the lane is part of each case's name.
+fn check_frames(file: &'static str, cases: Cases<NodeMessage>) {
     let cases = cases.into_iter().map(|(name, message)| (format!("{name}@{:?}", message.lane()), message));
-    Golden::open(file).check(cases.collect(), encode, decode).finish();
+    requests::check_frames(file, cases.collect());
 }
 
 fn election(kind: MessageKind) -> ElectionMessage {
@@ -71,51 +52,6 @@ pub fn chain(message: ChainMessage) -> ChainFrame {
 }
 
 #[test]
-fn envelopes_keep_their_bytes() {
-    let cases = variants!(PeerMessage:
-        Election(election(MessageKind::Heartbeat)),
-        Heartbeat(HeartbeatMessage::Probe(1)),
-        Ownership(OwnershipMessage::Park { range: RANGE, epoch: EPOCH }),
-        Chain(chain(ChainMessage::Released)),
-        Relay(RelayMessage::Carry { id: 1, requests: Vec::new() }),
-        PubSub(PubSubMessage::Confirmed { version: 7 }),
-        Monitoring(MonitoringMessage::Request { id: 9, request: ReportRequest::Activity }),
-        Batch(BatchMessage::Replies(BatchReplies::default())),
-    );
-    check_frames("envelope.txt", cases);
-}
-
-#[test]
-fn forwarded_batches_keep_their_bytes() {
-    let commands = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".into();
-    let replies = BatchReplies {
-        id: 900,
-        positions: vec![0, 2, 255].into(),
-        replies: vec![
-            ReplyInfo { length: 5, ..ReplyInfo::default() },
-            ReplyInfo { length: 4, nanos: 70_000, lookups: (1, 2) },
-        ],
-        encoded: "+OK\r\n:1\r\n".into(),
-        values: Vec::new(),
-    };
-    let with_value = BatchReplies {
-        id: 900,
-        replies: vec![ReplyInfo::default()],
-        values: vec![Reply::error("ERR no")],
-        ..BatchReplies::default()
-    };
-    let cases = variants!(BatchMessage:
-        Commands(CommandBatch { id: 900, database: 3, is_resp3: true, counts_lookups: false, commands }),
-        Replies(replies),
-        Memory(MemoryMessage { worker: Some(2), payload: "x".into() }),
-    );
-    check_frames(
-        "batch.txt",
-        wrap([cases, case("values", BatchMessage::Replies(with_value))].concat(), PeerMessage::Batch),
-    );
-}
-
-#[test]
 fn election_messages_keep_their_bytes() {
     let kinds = variants!(MessageKind:
         Append, AppendResponse, RequestVote, RequestVoteResponse, RequestPreVote, RequestPreVoteResponse, Snapshot,
@@ -135,45 +71,51 @@ fn election_messages_keep_their_bytes() {
         ..election(MessageKind::Append)
     };
     let cases = [wrap(kinds, election), case("all-fields", full)].concat();
-    check_frames("election.txt", wrap(cases, PeerMessage::Election));
+    check_frames("election.txt", wrap(cases, |message| ControlMessage::Election(message).into()));
 }
 
 #[test]
 fn heartbeat_messages_keep_their_bytes() {
     let ask = LeaseRequestId { life: LIFE, number: 8 };
-    let beacon = HeartbeatPayload {
+    let beacon = HeartbeatBody {
+        indexed: None,
+        all_indexed: None,
         term: TERM,
         commander: Some(A),
         version: VERSION,
         ask,
         hears: 3,
-        ailing: vec!["disk".into()],
+        ailing: vec![HealthProblem::Other("disk".into())],
         streamed: 999,
         progress: Some(Progress { done: 1, left: 2, bytes: 3, rate: 4, remaining_s: Some(5) }),
         filled: 750,
-        others_ailing: vec![(B, vec!["store".into()])],
+        others_ailing: vec![(B, vec![HealthProblem::Other("store".into())])],
         stores: MemoryLevels(vec![0, 1000]),
         wall_ms: None,
         skewed_clocks: Vec::new(),
+        forecast: None,
+        doubts: Vec::new(),
     };
     let (ailing, others_ailing, stores) = Default::default();
-    let plain = HeartbeatPayload { commander: None, ailing, progress: None, others_ailing, stores, ..beacon.clone() };
-    let with_clocks = HeartbeatPayload { wall_ms: Some(EXPIRY_MS), skewed_clocks: vec![(B, -5000)], ..plain.clone() };
-    let report = |why| HeartbeatMessage::Report { about: B, incarnation: LIFE, why };
+    let plain = HeartbeatBody { commander: None, ailing, progress: None, others_ailing, stores, ..beacon.clone() };
+    let with_clocks = HeartbeatBody { wall_ms: Some(EXPIRY_MS), skewed_clocks: vec![(B, -5000)], ..plain.clone() };
+    let report = |why| LivenessMessage::Report { about: B, incarnation: LIFE, why };
     let cases = [
-        variants!(HeartbeatMessage:
+        variants!(LivenessMessage:
             Beacon(beacon),
             Grant(Grant { ask, version: VERSION, commanding: Some(TERM), as_member: true }),
             Probe(7),
             Probed(7),
             Report { about: A, incarnation: LIFE, why: FailureReason::Deaf },
             Transferring { for_ms: 1500 },
+            Overloaded,
+            WatchLink,
         ),
-        case("HeartbeatMessage::Beacon/plain", HeartbeatMessage::Beacon(plain)),
-        case("HeartbeatMessage::Beacon/clocks", HeartbeatMessage::Beacon(with_clocks)),
+        case("LivenessMessage::Beacon/plain", LivenessMessage::Beacon(plain)),
+        case("LivenessMessage::Beacon/clocks", LivenessMessage::Beacon(with_clocks)),
         wrap(variants!(FailureReason as Silence: NoBeacon, LinkBroken, Unreachable, Unanswered, Deaf, Stuck), report),
     ];
-    check_frames("heartbeat.txt", wrap(cases.concat(), PeerMessage::Heartbeat));
+    check_frames("heartbeat.txt", wrap(cases.concat(), |message| ControlMessage::Heartbeat(message).into()));
 }
 
 #[test]
@@ -221,19 +163,15 @@ fn ownership_messages_keep_their_bytes() {
     let refused = case("OwnershipMessage::Ordered/refused", OwnershipMessage::Ordered { id, result: Err("no".into()) });
     let tasks = wrap(variants!(Task: Adopt(VERSION), Save, Compact), |task| OwnershipMessage::Task { id, task });
     let cases = [messages, refused, tasks, wrap(orders, |order| OwnershipMessage::Order { id, order })];
-    check_frames("ownership.txt", wrap(cases.concat(), PeerMessage::Ownership));
+    check_frames("ownership.txt", wrap(cases.concat(), |message| ControlMessage::Ownership(message).into()));
 }
 
 #[test]
-fn monitoring_messages_keep_their_bytes() {
-    let messages = variants!(MonitoringMessage:
-        Observed(observations(EventKind::Noticed)),
-        Request { id: 9, request: ReportRequest::Activity },
-        Report { id: 9, json: "{}".into() },
-    );
+fn observations_and_requests_for_reports_keep_their_bytes() {
+    let observed = case("Observed", ControlMessage::Observed(observations(EventKind::Noticed)).into());
     let requests = variants!(ReportRequest: Activity, SlowCommands { count: 10 }, Keys { count: 10, rescan: true });
-    let cases = [messages, wrap(requests, |request| MonitoringMessage::Request { id: 9, request })];
-    check_frames("monitoring.txt", wrap(cases.concat(), PeerMessage::Monitoring));
+    let requests = wrap(requests, |request| ServiceMessage::Request { id: 9, request: request.into_request() }.into());
+    check_frames("monitoring.txt", [observed, requests].concat());
 }
 
 /// Packs writes as a head does, and checks that they unpack to the same.
@@ -256,17 +194,8 @@ fn all_reply_entries() -> Vec<u8> {
     let mut text = Vec::new();
     for (place, reply) in (0..).zip(replies) {
         let (sequence, incarnation) = (Sequence(place), Incarnation(2));
-        ReplyEntry {
-            sequence,
-            node: A,
-            incarnation,
-            source: 3,
-            number: 300 + place,
-            low_water: 290,
-            reply,
-            is_for_tail: false,
-        }
-        .put(&mut text);
+        ReplyEntry { sequence, node: A, incarnation, source: 3, number: 300 + place, low_water: 290, reply }
+            .put(&mut text);
     }
     text
 }
@@ -299,13 +228,11 @@ fn chain_messages_keep_their_bytes() {
         case("ChainMessage::Forward/empty", ChainMessage::Forward { previous, writes: Writes::default() }),
         case("ChainMessage::Chunk/empty", ChainMessage::Chunk { streaming, part, entries: Vec::new(), complete: None }),
     ];
-    check_frames("chain.txt", wrap(cases.concat(), |message| PeerMessage::Chain(chain(message))));
+    check_frames("chain.txt", wrap(cases.concat(), |message| NodeMessage::Chain(chain(message))));
 }
 
 #[test]
-fn relay_messages_keep_their_bytes() {
-    let request = |words: Vec<_>, write| Request { range: RANGE, words: words.into(), write, session: 17 };
-    let requests = vec![request(vec!["SET".into(), KEY, DATA], true), request(vec!["GET".into(), KEY], false)];
+fn replies_keep_their_bytes() {
     let replies = variants!(Reply:
         Simple("OK".into()),
         Error("ERR no".into()),
@@ -323,21 +250,15 @@ fn relay_messages_keep_their_bytes() {
         NestedMap(vec![(Reply::Bulk(KEY), Reply::Integer(1))]),
         Decimal("13.36138933897018433".into()),
     );
-    let outcomes = [
-        variants!(Outcome: Replied(Reply::Simple("PONG".into())), NotApplied(NotApplied::Busy), Uncertain),
-        wrap(variants!(NotApplied: NotHead(EPOCH), Held, Busy), Outcome::NotApplied),
-        wrap([replies, case("Reply::Integer/negative", Reply::Integer(i64::MIN))].concat(), Outcome::Replied),
-    ];
-    let cases = [
-        variants!(RelayMessage: Carry { id: 9, requests }, Carried { id: 9, from: 2, outcomes: Vec::new() }),
-        wrap(outcomes.concat(), |outcome| RelayMessage::Carried { id: 9, from: 2, outcomes: vec![outcome] }),
-    ];
-    check_frames("relay.txt", wrap(cases.concat(), PeerMessage::Relay));
+    let replies = [replies, case("Reply::Integer/negative", Reply::Integer(i64::MIN))].concat();
+    let cases =
+        [wrap(replies, |reply| RelayMessage::Carried { id: 9, from: 2, outcomes: vec![Outcome::Replied(reply)] })];
+    check_frames("relay.txt", wrap(cases.concat(), NodeMessage::Relay));
 }
 
 #[test]
 fn pubsub_messages_keep_their_bytes() {
-    let interests = |topic| PubSubMessage::Interests {
+    let interests = |topic| BrokerMessage::Interests {
         version: 7,
         is_complete: false,
         interests: vec![Interest { topic, name: KEY, clients: 2 }],
@@ -349,15 +270,10 @@ fn pubsub_messages_keep_their_bytes() {
         Command(DATA),
     );
     let cases = [
-        variants!(PubSubMessage:
-            Interests { version: 7, is_complete: true, interests: Vec::new() },
-            Confirmed { version: 7 },
-            Announce(Vec::new()),
-        ),
         wrap(variants!(Topic: Channel, Pattern, ShardChannel, Prefix, ReadKeys, Monitor), interests),
-        wrap(announcements, |announcement| PubSubMessage::Announce(vec![announcement])),
+        wrap(announcements, |announcement| BrokerMessage::Announce(vec![announcement])),
     ];
-    check_frames("pubsub.txt", wrap(cases.concat(), PeerMessage::PubSub));
+    check_frames("pubsub.txt", wrap(cases.concat(), NodeMessage::Broker));
 }
 
 #[test]
@@ -369,25 +285,12 @@ fn transaction_requests_keep_their_bytes() {
         case("unwatch", transaction::unwatch_request(watched())),
         case("exec", transaction::exec_request(KEY, watched(), commands)),
     ];
-    let carry = |words| RelayMessage::Carry {
-        id: 9,
-        requests: vec![Request { range: RANGE, words, write: false, session: 17 }],
-    };
-    check_frames("transactions.txt", wrap(cases.concat(), |words| PeerMessage::Relay(carry(words))));
+    let carry = |words| RelayMessage::Carry { id: 9, requests: vec![RangeRequest::command(RANGE, words, false)] };
+    check_frames("transactions.txt", wrap(cases.concat(), |words| NodeMessage::Relay(carry(words))));
 }
 
 #[test]
-fn blocking_requests_and_replies_keep_their_bytes() {
-    let waiter = WaiterId { incarnation: Incarnation(2), client: 17, first_attempt: 3 };
-    let step = |step| encode_request(RangeRequest::blocking(RANGE, waiter, step)).words;
-    let command = vec!["BLPOP".into(), KEY, "0".into()].into();
-    let attempt = RangeRequest::new(RANGE, RangeOperation::Blocking(waiter, BlockingStep::Attempt(4)), command, true);
-    let requests = [
-        case("attempt", encode_request(attempt).words),
-        case("await", step(BlockingStep::Await(Duration::from_millis(1_500)))),
-        case("leave", step(BlockingStep::Leave)),
-        case("recall", step(BlockingStep::Recall(4))),
-    ];
+fn blocking_replies_keep_their_bytes() {
     let replies = [
         case("blocked", BlockingReply::Blocked(vec!["5-1".into()])),
         case("presumed", BlockingReply::Presumed),
@@ -396,12 +299,8 @@ fn blocking_requests_and_replies_keep_their_bytes() {
         case("not_applied", BlockingReply::NotApplied),
         case("forgotten", BlockingReply::Forgotten),
     ];
-    let carry = |words| RelayMessage::Carry {
-        id: 9,
-        requests: vec![Request { range: RANGE, words, write: false, session: 17 }],
-    };
     let carried =
         |reply: BlockingReply| RelayMessage::Carried { id: 9, from: 0, outcomes: vec![Outcome::Replied(reply.into())] };
-    let cases = [wrap(requests.concat(), carry), wrap(replies.concat(), carried)];
-    check_frames("blocking.txt", wrap(cases.concat(), PeerMessage::Relay));
+    let cases = [wrap(replies.concat(), carried)];
+    check_frames("blocking.txt", wrap(cases.concat(), NodeMessage::Relay));
 }

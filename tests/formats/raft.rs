@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_acl::{User, UserChange, UserEdit};
-use keyval_control::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
-use keyval_control::history::{History, Topic};
+use keyval_dictionary::history::{History, Topic};
+use keyval_dictionary::{Dictionary, decode_snapshot, encode_snapshot};
 use keyval_messages::config::ConfigChange;
 use keyval_messages::election::{Entry, HardState, MembershipChange, Payload};
 use keyval_messages::events::EventKind;
@@ -207,7 +207,7 @@ fn the_stored_peer_key_keeps_its_bytes_and_never_changes() {
 fn a_host_keeps_its_bytes_and_is_on_the_roster_only_from_its_level_on() {
     let node = NodeDescriptor { host: "rack-7.example".into(), ..candidate(B) };
     let admit = Command::Admit(node.clone());
-    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::SLOW_DISKS, MESH, settings(), candidate(A));
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::STEADY_ENDPOINTS, MESH, settings(), candidate(A));
     apply(&mut dictionary, &admit);
     assert_eq!(dictionary.roster[&B].node, candidate(B));
     assert!(dictionary.matches_roster(&node));

@@ -1,11 +1,11 @@
-//! Requests, outcomes and batches as feature level 10 sends them. `peer` has their forms at level 9.
+//! Requests, outcomes and batches between nodes.
 
 use std::time::Duration;
 
 use bytes::BytesMut;
 use keyval_messages::batch::{BatchMessage, CommandBatch, Numbering, Positions};
+use keyval_messages::batch::{BatchReplies, MemoryMessage, ReplyInfo};
 use keyval_messages::client::Reply;
-use keyval_messages::forwarding::{BatchReplies, MemoryMessage, ReplyInfo};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{
     BatchKind, BlockingStep, FirstClient, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, WaiterId,
@@ -13,7 +13,7 @@ use keyval_messages::request::{
 use keyval_messages::response::Rejection;
 use keyval_messages::write_id::{Attempt, Sender, WriteId};
 use keyval_wire::frame::Frames;
-use keyval_wire::{codec, envelope, legacy};
+use keyval_wire::{codec, envelope};
 
 use super::golden::{Cases, Golden, case, wrap};
 use super::samples::*;
@@ -27,13 +27,12 @@ pub fn frame(message: &NodeMessage) -> Vec<u8> {
 pub fn read(bytes: &[u8], expected: &NodeMessage) -> NodeMessage {
     let lane = expected.lane();
     let body = Frames::of(lane).next(&mut bytes.into()).expect("a valid frame").expect("a whole frame");
-    envelope::read(&body, lane).expect("a valid message").expect("a known message")
+    envelope::read(&body, lane).expect("a valid message")
 }
 
-/// The hand-written encodings must agree with the general codec, and each message must also survive its form at level 9.
-fn check_frames(file: &'static str, cases: Cases<NodeMessage>) {
+/// The hand-written encodings must agree with the general codec.
+pub fn check_frames(file: &'static str, cases: Cases<NodeMessage>) {
     let encode = |message: &NodeMessage| {
-        assert_eq!(legacy::decode(legacy::encode(message.clone())).as_ref(), Some(message));
         let bytes = frame(message);
         assert!(bytes.ends_with(&codec::encode(message)), "{message:?}");
         bytes
@@ -50,7 +49,6 @@ fn requests_and_outcomes_keep_their_bytes() {
     let waiter = WaiterId { incarnation: LIFE, client: 17, first_attempt: 3 };
     let first = FirstClient { number: 5, waited: Duration::from_millis(1_500) };
     let mut steps = variants!(BlockingStep: Attempt(4), Join, Await(Duration::from_millis(1_500)), Leave, Recall(4), JoinFor(first));
-    // No node sends this step below level 10, so it has no older form.
     Golden::open("ordered-waiters.txt").cbor(steps.split_off(steps.len() - 1)).finish();
     let mut operations = variants!(RangeOperation:
         Command,
@@ -108,7 +106,12 @@ fn batches_keep_their_bytes() {
     let numbered =
         |numbering| BatchMessage::Commands(CommandBatch { groups: 7, numbering: Some(numbering), ..plain.clone() });
     let replies = vec![ReplyInfo { length: 7, ..ReplyInfo::default() }];
+    let costs = vec![ReplyInfo::default(), ReplyInfo { length: 4, nanos: 70_000, lookups: (1, 2) }];
+    let values = vec![Reply::error("ERR no")];
+    let detailed =
+        BatchReplies { id: 900, positions: vec![0, 255].into(), replies: costs, encoded: ":1\r\n".into(), values };
     let cases = [
+        case("costs-and-values", BatchMessage::Replies(detailed)),
         case("numbered", numbered(numbering)),
         case("from-tail", numbered(Numbering { is_from_tail: true, ..numbering })),
         case("numbered-read", numbered(with_read)),

@@ -1,8 +1,8 @@
 //! The definitions of search indexes in the Raft log and its snapshots, and the messages of a search.
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::indexes::{IndexChange, IndexEdit};
-use keyval_control::log_entry;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::indexes::{IndexChange, IndexEdit};
+use keyval_dictionary::log_entry;
 use keyval_messages::node::{LogEntry, MeshOrder, Proposal};
 use keyval_search::{IndexStatistics, Loading, QueryKind, TermStatistics};
 use keyval_store::search::protocol::{KeyFilter, QueryText, ShardReply, ShardRequest, Task};
@@ -30,7 +30,7 @@ fn indexes_and_searches_keep_their_bytes() {
     let alias = IndexEdit::SetAlias { alias: DATA, index: 1, replaces: false };
     for change in [change(8, IndexEdit::Create(definition())), change(9, alias)] {
         let entry = LogEntry { wall_ms: Some(1), observations: Vec::new(), proposal: Some(Proposal::Indexes(change)) };
-        log_entry::replay(&log_entry::encode(entry, FeatureLevel::SEARCH), &mut dictionary).unwrap();
+        log_entry::replay(&log_entry::encode(entry), &mut dictionary).unwrap();
     }
     assert_eq!(dictionary.indexes().revision(), 2);
     let text = || QueryText { kind: QueryKind::Aggregate, arguments: vec!["*".into()] };

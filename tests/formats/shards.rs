@@ -1,7 +1,7 @@
 //! What nodes send and store for shards.
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::spread::Spread;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::chain::{ChainFrame, ChainMessage, Change, Write};
 use keyval_messages::node::{ControlMessage, NodeMessage, Proposal, Regroup, ShardMessage};
 use keyval_messages::request::{RangeRequest, RelayMessage};

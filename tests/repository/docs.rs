@@ -7,8 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use keyval_control::operations::OVERRIDABLE;
 use keyval_control::ownership::CHANGEABLE;
+use keyval_dictionary::operations::OVERRIDABLE;
 use keyval_dispatch::{Spec, TABLE, Work};
 use keyval_settings::{Key, Scope, keys};
 

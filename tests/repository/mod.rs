@@ -4,5 +4,4 @@ mod actor_layers;
 mod allocator_build;
 mod docs;
 mod harness;
-mod mutable_state;
 mod tidy;

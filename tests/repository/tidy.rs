@@ -18,7 +18,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 
 /// The crates under `crates/` that are not pure logic. All others use no clock, socket, thread or unordered map.
 const NOT_PURE: &[&str] =
-    &["bench", "chaos", "client", "faults", "local", "os", "settings", "storage", "tls", "tools", "types"];
+    &["bench", "chaos", "client", "faults", "lab", "local", "os", "settings", "storage", "tls", "tools", "types"];
 
 /// Crates of plain data.
 const PLAIN_DATA: &[&str] = &["crates/types", "src/messages"];
@@ -89,37 +89,20 @@ fn imports_point_down_the_layers() {
     assert_none(&violations);
 }
 
-/// Only the edges know how feature level 9 carries newer messages inside older ones.
+/// Most changes are to these two crates, and should not compile the data plane again.
 #[test]
-fn only_the_edges_use_the_legacy_encodings() {
-    const EDGES: [&str; 8] = [
-        "crates/wire/src",
-        "src/messages",
-        "src/exports",
-        // The Raft log and the reply log keep entries in those forms.
-        "crates/control/src/log_entry.rs",
-        "crates/replication/src/replies/mod.rs",
-        // The response of an older node does not say its type.
-        "src/actors/state/node/calls.rs",
-        // The simulator's frames and outcomes are released types.
-        "crates/sim/src/world/peers.rs",
-        "crates/sim/src/world/requests.rs",
-    ];
-    const NAMES: [&str; 6] =
-        ["legacy::", "::legacy", "Request::NO_TOUCH", "REQUEST_NAME", "::LOCKED", "MonitoringMessage"];
-    EDGES.iter().for_each(|edge| assert!(root().join(edge).exists(), "{edge} does not exist"));
-    let mut violations = Vec::new();
-    for path in all_sources() {
-        let name = path.strip_prefix(root()).expect("a path in the project").to_string_lossy().into_owned();
-        if name.contains("deprecated") || name.contains("tests") || EDGES.iter().any(|edge| name.starts_with(edge)) {
-            continue;
-        }
-        for (number, line) in code_lines(&path).into_iter().take_while(|(_, line)| line != "mod tests {") {
-            let found = NAMES.iter().find(|legacy| line.contains(**legacy));
-            violations.extend(found.map(|legacy| format!("{name}:{number}: only an edge may use {legacy}")));
-        }
+fn the_data_plane_depends_neither_on_the_control_plane_nor_on_search() {
+    let mut unvisited = vec!["routing".to_owned()];
+    let mut visited = Vec::new();
+    while let Some(name) = unvisited.pop() {
+        assert!(name != "control" && name != "search", "one of {visited:?} depends on {name}");
+        let folder = if name == "messages" { "src" } else { "crates" };
+        let manifest = fs::read_to_string(format!("{folder}/{name}/Cargo.toml")).expect("a manifest");
+        let dependencies = manifest.lines().filter_map(|line| line.strip_prefix("keyval-")?.split(['.', ' ']).next());
+        visited.push(name);
+        unvisited.extend(dependencies.map(str::to_owned).filter(|other| !visited.contains(other)));
     }
-    assert_none(&violations);
+    assert!(["engine", "replication"].iter().all(|name| visited.iter().any(|other| other == name)));
 }
 
 /// Of the engine, replication may use the keyspace, but nothing that knows a command.

@@ -1,11 +1,7 @@
 //! Every story under tests/scenarios is a test: what it tells is played on the production machines in a made-up world, and
 //! its output must be the recorded one (`UPDATE_GOLDENFILES=1` records anew; read it before you keep it).
-//!
-//! Where `KEYVAL_BINARY` names a binary, that one tells them: in a release build that takes a tenth of the time.
 
-use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use keyval_faults::planted::{Bug, plant_in_thread};
 use keyval_sim::script::InteractiveScenario;
@@ -13,24 +9,7 @@ use keyval_sim::script::InteractiveScenario;
 test_each_file::test_each_path! { for ["txt"] in "./tests/scenarios" => story }
 
 fn story([path]: [&Path; 1]) {
-    match std::env::var("KEYVAL_BINARY") {
-        Ok(binary) if std::env::var_os("UPDATE_GOLDENFILES").is_none() => told_by(&binary, path),
-        _ => keyval_sim::script::run(path).expect("the story is told to its end"),
-    }
-}
-
-fn tell(binary: &str, path: &Path) -> String {
-    let told = Command::new(binary).args(["sim", "story"]).arg(path).output().expect("a binary that runs");
-    assert!(told.status.success(), "{}", String::from_utf8_lossy(&told.stderr));
-    String::from_utf8(told.stdout).expect("text")
-}
-
-fn told_by(binary: &str, path: &Path) {
-    let (told, recorded) = (tell(binary, path), fs::read_to_string(path).expect("a story"));
-    for (number, (told, recorded)) in told.lines().zip(recorded.lines()).enumerate() {
-        assert_eq!(told, recorded, "{}:{}", path.display(), number + 1);
-    }
-    assert_eq!(told, recorded, "{}", path.display());
+    keyval_sim::script::run(path).expect("the story is told to its end");
 }
 
 /// Keys are written and deleted, and so many milliseconds after the last answer the power fails everywhere. Whether all is as it was left.
@@ -42,9 +21,7 @@ fn outlives_a_power_cut(mode: &str, seed: u64, age_ms: u64) -> bool {
          (n3: del gone)\n(n1: set color blue)\n(advance {age_ms}ms)\n(kill n1 n2 n3 power=off)\n(restart n1 n2 n3)\n\
          (until served within=20s)\nn1: get color\nn2: get gone\n"
     );
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    fs::write(&file, story).expect("it can be written");
-    let told = tell(&std::env::var("KEYVAL_BINARY").unwrap_or(env!("CARGO_BIN_EXE_keyval").into()), file.path());
+    let told = keyval_sim::script::generate(&story).expect("the story is told to its end");
     told.contains("n1: blue") && told.contains("n2: nothing")
 }
 

@@ -13,6 +13,7 @@ pub mod file;
 pub mod log;
 mod password;
 mod rule;
+mod search_categories;
 mod selector;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ mod users;
 pub use channel_default::ChannelDefault;
 pub use password::PasswordHash;
 pub use rule::{Catalog, Invalid, InvalidRule, NameKind};
+pub use search_categories::CHANGED_CATEGORIES;
 pub use selector::{KeyAccess, Selector};
 pub use user::User;
 pub use users::{DEFAULT_USER, MAX_USERS, UserChange, UserEdit, Users, check_name};

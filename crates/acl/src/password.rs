@@ -18,10 +18,7 @@ impl PasswordHash {
 
     /// Parses 64 lower-case hexadecimal digits.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
-        let digit = |letter: u8| b"0123456789abcdef".iter().position(|digit| *digit == letter);
-        let (pairs, []) = text.as_chunks() else { return None };
-        let bytes = pairs.iter().map(|&[high, low]| Some((digit(high)? * 16 + digit(low)?) as u8));
-        bytes.collect::<Option<Vec<u8>>>()?.try_into().ok().map(Self)
+        hex::FromHex::from_hex(text).ok().filter(|_| !text.iter().any(u8::is_ascii_uppercase)).map(Self)
     }
 
     /// Whether it is one of `hashes`. The time depends only on their number.
@@ -32,7 +29,7 @@ impl PasswordHash {
 
 impl fmt::Display for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

@@ -131,6 +131,22 @@ impl Selector {
         Ok(())
     }
 
+    /// Adds rules that name a command, if its `present` categories would decide otherwise than its `former` ones.
+    pub(crate) fn pin_command(&mut self, name: &str, former: &[&str], present: &[&str]) {
+        let arguments = self.commands.iter().filter_map(|(_, rule)| rule.strip_prefix(name)?.strip_prefix('|'));
+        let allows =
+            |categories, argument: Option<&str>| self.allows_command(name, categories, argument.map(str::as_bytes));
+        if arguments.clone().map(Some).chain([None]).all(|it| allows(former, it) == allows(present, it)) {
+            return;
+        }
+        let mut rules = vec![(allows(former, None), name.to_owned())];
+        if !allows(former, None) {
+            rules.extend(arguments.filter(|it| allows(former, Some(it))).map(|it| (true, format!("{name}|{it}"))));
+        }
+        self.commands.retain(|(_, earlier)| !is_within(earlier, name));
+        self.commands.extend(rules);
+    }
+
     /// Whether it allows everything.
     pub fn is_unrestricted(&self) -> bool {
         let has_all_commands = self.all_commands && self.commands.is_empty();
@@ -157,7 +173,6 @@ impl Selector {
     }
 
     /// Whether one pattern allows this access to every key that begins with a prefix.
-    #[doc(hidden)]
     pub fn allows_prefix(&self, prefix: &[u8], needed: KeyAccess) -> bool {
         // A pattern that ends with a wildcard matches every extension of a key that it matches.
         let is_open = |pattern: &[u8]| pattern.ends_with(b"*") && !pattern.ends_with(b"\\*");

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::channel_default::ChannelDefault;
 use crate::password::PasswordHash;
 use crate::rule::{self, Catalog, Invalid, InvalidRule, MAX_USER_BYTES};
+use crate::search_categories::CHANGED_CATEGORIES;
 use crate::selector::Selector;
 
 /// A user. The default value is a new one: disabled, without passwords or permissions.
@@ -103,6 +104,18 @@ impl User {
         self.passwords.remove(self.passwords.iter().position(|known| *known == hash).ok_or(Invalid::NoSuchPassword)?);
         self.has_node_password = false;
         Ok(())
+    }
+
+    /// This user with the permissions that the [former categories](CHANGED_CATEGORIES) of `FT.*` gave it.
+    #[must_use]
+    pub fn with_search_permissions_pinned(&self) -> Self {
+        let mut user = self.clone();
+        for selector in std::iter::once(&mut user.root).chain(&mut user.selectors) {
+            for (name, former, present) in CHANGED_CATEGORIES {
+                selector.pin_command(name, former, present);
+            }
+        }
+        user
     }
 
     /// Whether it can log in with the password of this hash.

@@ -131,6 +131,18 @@ impl Users {
         Ok(next)
     }
 
+    /// The change for the next user that [`User::with_search_permissions_pinned`] changes, if any.
+    pub fn pin_search_permissions(&self) -> Option<UserChange> {
+        self.users.iter().find_map(|(name, user)| {
+            let pinned = user.with_search_permissions_pinned();
+            (pinned != **user).then(|| UserChange {
+                id: 0,
+                revision: self.revision,
+                edit: UserEdit::Put(name.clone(), pinned),
+            })
+        })
+    }
+
     fn stored(&self, name: &Bytes, user: &User) -> (Bytes, Arc<User>) {
         let mut user = user.clone();
         user.created = self.get(name, None).map_or(self.revision + 1, |earlier| earlier.created);

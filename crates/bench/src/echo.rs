@@ -1,4 +1,4 @@
-//! `keyval bench echo`: a minimal server on keyval's runtime, as a baseline.
+//! `keyval-lab bench echo`: a minimal server on keyval's runtime, as a baseline.
 //!
 //! It runs one thread and one task per connection. Requests and replies have fixed lengths, and nothing is parsed.
 

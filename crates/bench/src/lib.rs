@@ -1,4 +1,4 @@
-//! `keyval bench`: measures keyval's CPU use, throughput and memory next to other servers on the same machine.
+//! `keyval-lab bench`: measures keyval's CPU use, throughput and memory next to other servers on the same machine.
 //!
 //! `run` starts every server itself, applies its own load (`load`) in alternating rounds (`contest`), and writes a results file
 //! (`results`). `report` turns such files into tables and charts. docs/internals/benchmarks.md describes the method.
@@ -48,6 +48,7 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use keyval_os::output::{complain, say};
 use keyval_os::parent;
+use keyval_types::time_text;
 use machine::{Cores, Machine};
 use results::Results;
 use servers::Peer;
@@ -57,7 +58,7 @@ const ABOUT: &str = "\
 redis-server, valkey-server and etcd are measured too if they are installed, and reported as missing if not. KEYVAL_VALKEY and \
 KEYVAL_REDIS name servers that are not on the PATH. All servers listen on loopback only and exit with this process.";
 
-/// The command line of `keyval bench`.
+/// The command line of `keyval-lab bench`.
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(subcommand)]
@@ -171,7 +172,7 @@ struct Tied {
     line: Vec<String>,
 }
 
-/// Runs `keyval bench`.
+/// Runs `keyval-lab bench`.
 pub fn run(arguments: &Arguments) -> ExitCode {
     let done = match &arguments.command {
         What::Run(arguments) => measure(arguments),
@@ -261,7 +262,7 @@ impl RunPart {
 impl Results {
     fn begin(stage: &Stage) -> Result<Self, String> {
         let at = SystemTime::now();
-        let date = humantime::format_rfc3339_seconds(at).to_string();
+        let date = time_text::format_time(at);
         Ok(Self {
             at: at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()),
             date: date.split('T').next().unwrap_or_default().to_owned(),

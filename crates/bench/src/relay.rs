@@ -1,4 +1,4 @@
-//! `keyval bench relay`: a minimal replicating server on keyval's runtime, as a baseline for two replicas.
+//! `keyval-lab bench relay`: a minimal replicating server on keyval's runtime, as a baseline for two replicas.
 //!
 //! It is an [echo] that replies only after another relay has acknowledged as many bytes. Nothing is parsed or stored. Two relays
 //! share one connection, and each sends one write per iteration of its event loop.

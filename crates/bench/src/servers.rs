@@ -447,7 +447,7 @@ pub(super) fn together(name: &str, peers: Vec<Peer>) -> Peer {
     all
 }
 
-/// Runs a program through `keyval bench`, so that it exits with this process even after a crash. Its output goes to the log.
+/// Runs a program through `keyval-lab bench`, so that it exits with this process even after a crash. Its output goes to the log.
 pub(super) fn tied_command(program: &Path, arguments: &[&str], log: &Path) -> std::io::Result<Command> {
     let log = OpenOptions::new().create(true).append(true).open(log)?;
     let mut command = Command::new(std::env::current_exe()?);

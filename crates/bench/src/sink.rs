@@ -1,4 +1,4 @@
-//! `keyval bench sink`: a plain copy over one connection into fresh memory, as a baseline for a join.
+//! `keyval-lab bench sink`: a plain copy over one connection into fresh memory, as a baseline for a join.
 
 use std::hint::black_box;
 use std::io::{self, Read, Write};

@@ -9,7 +9,7 @@ use keyval_messages::pubsub::{Interest, Topic};
 use keyval_types::{Incarnation, Instant, NodeId};
 
 use super::{Broker, Effect, Scope};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// What a broker needs to know of the dictionary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::{Database, NodeId, RangeId};
 
 use super::Broker;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// The events that may arise at a replica other than the head, or that a coordinator of 0.6.0 has another range send.
 const DISPLACED_EVENTS: [&[u8]; 3] = [b"rename_from", b"move_from", b"keymiss"];
@@ -84,13 +84,11 @@ impl<'a> Event<'a> {
 
 impl Broker {
     /// Gives a client only the keyspace notifications of this node's slots, until its subscriptions are forgotten.
-    #[doc(hidden)]
     pub fn limit_to_own_slots(&mut self, client: u64) {
         self.slot_events.clients.insert(client);
     }
 
     /// Sets the dictionary that tells which slots this node heads.
-    #[doc(hidden)]
     pub fn set_dictionary(&mut self, dictionary: Arc<Dictionary>) {
         self.slot_events.dictionary = Some(dictionary);
     }

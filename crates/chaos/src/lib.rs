@@ -1,4 +1,4 @@
-//! `keyval chaos`: runs clients against a real mesh, injects faults, and checks the recorded history.
+//! `keyval-lab chaos`: runs clients against a real mesh, injects faults, and checks the recorded history.
 //!
 //! Writers, readers and counters ([`workload`]) record every operation. Meanwhile one node at a time is killed, paused, cut off or
 //! slowed down ([`fault`]), and the mesh must recover after each fault. At the end every key is read a last time and deleted, and the
@@ -8,7 +8,6 @@
 //! The clients use only the public ports, so any mesh can be checked.
 
 pub mod client;
-pub mod deprecated;
 pub mod fault;
 pub mod history;
 mod process;
@@ -35,6 +34,7 @@ use keyval_local::layout::fresh_name;
 use keyval_local::stop::Stop;
 use keyval_os::output::{complain, say};
 use keyval_sim::clock::Time;
+use keyval_types::time_text;
 use report::{InjectedFault, Report, Run};
 use target::{RECOVERY_TIMEOUT, Target};
 use transfers::Transfers;
@@ -62,12 +62,12 @@ Exits with 0 if no violation was found; 1 if a write was lost, the history is no
 could not be read or the mesh did not recover; 2 for an invalid command line. Ctrl-C stops the run and checks the history so far. A second Ctrl-C exits \
 immediately. Paused nodes are resumed in both cases.";
 
-/// The command line of `keyval chaos`.
+/// The command line of `keyval-lab chaos`.
 #[derive(Debug, Args)]
 #[command(after_long_help = ABOUT)]
 pub struct Arguments {
     /// How long to run.
-    #[arg(long = "for", value_name = "SPAN", default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long = "for", value_name = "SPAN", default_value = "60s", value_parser = time_text::parse_duration)]
     span: Duration,
     /// Faults to inject. Defaults to all that the mesh supports.
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',')]
@@ -126,7 +126,7 @@ enum FaultArgument {
     None,
 }
 
-/// Runs `keyval chaos`.
+/// Runs `keyval-lab chaos`.
 pub fn run(arguments: &Arguments) -> ExitCode {
     let faults = match arguments.faults() {
         Ok(faults) => faults,

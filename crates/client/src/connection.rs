@@ -101,7 +101,6 @@ impl Client {
     }
 
     /// Uses a connected, blocking socket, without logging in. `at` names the node in errors.
-    #[doc(hidden)]
     pub fn over(socket: UnixStream, at: &str, timeout: Duration) -> Self {
         let stream = Transport::Plain(OwnedFd::from(socket).into());
         Self { at: at.to_owned(), stream, input: BytesMut::new(), timeout }

@@ -5,7 +5,6 @@
 mod address;
 mod choice;
 mod connection;
-mod deprecated;
 mod secret;
 mod slot_map;
 mod tls;

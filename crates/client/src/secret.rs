@@ -31,10 +31,12 @@ pub fn read_optional_secret(path: &Path) -> Result<String, String> {
 
 fn read_text(path: &Path) -> io::Result<String> {
     let mut text = String::new();
-    if File::open(path)?.take(MAX_SECRET_BYTES + 1).read_to_string(&mut text)? as u64 > MAX_SECRET_BYTES {
+    if keyval_os::text::to_utf8(File::open(path)?).take(MAX_SECRET_BYTES + 1).read_to_string(&mut text)? as u64
+        > MAX_SECRET_BYTES
+    {
         return Err(io::Error::other("the file is larger than 64 KiB"));
     }
-    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// `password`, or else the contents of the file that `KEYVAL__CLIENT__PASSWORD_FILE` names.

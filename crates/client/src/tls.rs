@@ -25,15 +25,15 @@ pub struct TlsArguments {
     #[arg(long, global = true)]
     tls: bool,
     /// Trust the CA certificates in this PEM file instead of the system's.
-    #[arg(long = "cacert", alias = "tls-ca", value_name = "FILE", global = true, hide_env_values = true)]
+    #[arg(long = "cacert", value_name = "FILE", global = true, hide_env_values = true)]
     #[arg(env = variable(["KEYVAL__TLS__CA", "KEYVAL_TLS_CA"]))]
     tls_ca: Option<String>,
     /// Present the certificate in this PEM file.
-    #[arg(long = "cert", alias = "tls-cert", value_name = "FILE", global = true, hide_env_values = true)]
+    #[arg(long = "cert", value_name = "FILE", global = true, hide_env_values = true)]
     #[arg(env = variable(["KEYVAL__TLS__CERT", "KEYVAL_TLS_CERT"]))]
     tls_cert: Option<String>,
     /// The certificate's private key, if it is in a separate file.
-    #[arg(long = "key", alias = "tls-key", value_name = "FILE", global = true, hide_env_values = true)]
+    #[arg(long = "key", value_name = "FILE", global = true, hide_env_values = true)]
     #[arg(env = variable(["KEYVAL__TLS__KEY", "KEYVAL_TLS_KEY"]))]
     tls_key: Option<String>,
     /// Accept node certificates for this host name. Defaults to the host of --at.
@@ -85,7 +85,6 @@ impl TlsArguments {
     }
 
     /// The flags as they would be typed, each before its value.
-    #[doc(hidden)]
     pub fn to_flags(&self) -> Vec<&str> {
         let values = [
             ("--cacert", &self.tls_ca),

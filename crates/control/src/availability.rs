@@ -1,8 +1,8 @@
 //! Which ranges are served and fully replicated, as far as one node knows. Every status reply and metric uses these rules.
 
-use crate::dictionary::Dictionary;
-use crate::election::Published;
-use crate::heartbeat::Leases;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Leases;
+use keyval_dictionary::Published;
 use keyval_messages::ownership::{Chain, MemberState, Replica};
 use keyval_types::{Instant, NodeId};
 

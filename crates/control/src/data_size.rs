@@ -3,7 +3,7 @@
 use keyval_messages::status::Problem;
 use serde::{Deserialize, Serialize};
 
-use crate::groups::show_bytes;
+use keyval_dictionary::groups::show_bytes;
 
 /// An embedded archive may take this many times the plain data (docs/sizing.md).
 const DISK_FACTOR: u64 = 5;

@@ -15,9 +15,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::Machine;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
+use keyval_types::Machine;
 use keyval_types::{Instant, MeshId, Now, Term};
 
 /// How long a node with `mesh.found` looks for an existing mesh before it creates one.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyval_messages::node::{HealthProblem, LinkSymptom};
 use keyval_types::NodeId;
 
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// The two ends of a link, lower id first.
 pub type Link = (NodeId, NodeId);

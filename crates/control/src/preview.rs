@@ -6,10 +6,10 @@
 use keyval_messages::ownership::{Member, PlacementOverrides};
 use keyval_types::NodeId;
 
-use crate::dictionary::{Dictionary, check_placement_overrides};
-use crate::election::Published;
 use crate::ownership::{current_replicas, describe_moves, may_step_down, place};
 use crate::placement::Drone;
+use keyval_dictionary::Published;
+use keyval_dictionary::{Dictionary, check_placement_overrides};
 
 /// Describes the range moves that would follow if a node got this placement weight. None stands for the weight in the node's own
 /// settings.

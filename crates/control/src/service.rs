@@ -13,9 +13,9 @@ use keyval_messages::node::HealthProblem;
 use keyval_messages::request::{RangeOperation, RangeRequest};
 use keyval_types::{Instant, NodeId, RangeId, Timing};
 
-use crate::dictionary::Dictionary;
-use crate::election::Published;
 use crate::poor_links::PoorLinks;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 
 /// Commands must have failed for this many failure timeouts, which is longer than a failover takes.
 const FAILING_TIMEOUTS: u32 = 4;

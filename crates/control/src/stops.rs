@@ -16,7 +16,7 @@
 use keyval_messages::node::Forecast;
 use keyval_types::NodeId;
 
-use crate::election::Published;
+use keyval_dictionary::Published;
 
 /// Whether the mesh would lose its commander if this node and the other stopping ones exited now.
 pub fn is_vote_needed(published: &Published, node: NodeId) -> bool {

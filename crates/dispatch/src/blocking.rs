@@ -20,15 +20,14 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::Machine;
 pub use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::blocking::{BlockingReply, POP_PATIENCE, RECEIPT_LIFETIME, hold};
 use keyval_engine::commands::signal::is_uncertain;
-use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
+use keyval_types::Machine;
 use keyval_types::{Address, Database, Instant, Now};
 
 pub use super::action::Interruption;
@@ -53,7 +52,7 @@ pub struct Config {
     /// Names the command.
     pub id: WaiterId,
     /// The command as planned for its range.
-    pub request: Request,
+    pub request: RangeRequest,
     /// Zero means forever.
     pub timeout: Duration,
     /// The router's `client.park`, which is also how long it lets a head hold a request.
@@ -171,7 +170,7 @@ impl BlockingCommand {
     pub fn new(Config { id, request, timeout, park }: Config, now: Instant) -> Self {
         Self {
             id,
-            to: Address::from_released(request.range),
+            to: request.to,
             arguments: request.words,
             writes: request.write,
             park,
@@ -211,7 +210,6 @@ impl BlockingCommand {
     }
 
     /// The effects of dropping the command together with its session.
-    #[doc(hidden)]
     pub fn on_close(&self) -> Vec<Effect> {
         self.is_in_doubt().then_some(Effect::Withdraw).into_iter().chain([self.leave()]).collect()
     }

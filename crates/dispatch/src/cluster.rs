@@ -10,13 +10,12 @@ pub(crate) mod roles;
 use bytes::Bytes;
 
 use self::maps::{Map, own_id, runs_by_node, shard_id};
-pub use self::roles::{followed_by, has_fixed_roles, has_single_head, heads_a_slot};
+pub use self::roles::{followed_by, has_single_head, heads_a_slot};
 use super::action::{CommandOutcome, ran};
 use super::help::help;
 use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
 use super::view::View;
 use keyval_control::availability::Availability;
-use keyval_control::election::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;
 use keyval_types::{MeshId, NodeId, SLOTS, Slot};
@@ -169,14 +168,6 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     Some((host, port.parse().ok()?)).filter(|(host, _)| !host.is_empty())
-}
-
-/// The target of `MOVED` for a slot: the cluster port of its head, if there is a head with an address.
-pub fn head_address(published: &Published, slot: Slot) -> Option<&str> {
-    let dictionary = &published.dictionary;
-    let head = dictionary.chain(slot.range(dictionary.sharded_ranges())).head()?;
-    let address = dictionary.roster.get(&head.node)?.node.addresses.cluster.as_str();
-    host_and_port(address).map(|_| address)
 }
 
 /// A slot that is failing over counts as `pfail`. Any other slot that is not served counts as `fail`, and fails the cluster.

@@ -8,11 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
-use keyval_types::FeatureLevel;
 
 use super::action::{CommandOutcome, ServerAction};
 use super::help::{HELP, help};
-use super::server::require_feature_level;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{ConnectionState, View};
 use super::{errors, glob};
@@ -102,7 +100,6 @@ pub(crate) fn is_parameter(name: &str) -> bool {
 }
 
 /// The value with which `CONFIG SET` undoes its change of a parameter.
-#[doc(hidden)]
 pub fn unset_value(name: &str) -> &'static str {
     parameters::all()
         .find(|parameter| parameter.names().any(|known| known == name))
@@ -122,7 +119,6 @@ fn set(view: &View, pairs: &[Bytes]) -> Result<CommandOutcome, Reply> {
     let mut seen = BTreeSet::new();
     let find = |pair: &[Bytes]| find(view, &pair[0], &mut seen);
     let found: Vec<(String, &Parameter)> = pairs.chunks(2).map(find).collect::<Result<_, _>>()?;
-    let level = found.iter().map(|(_, parameter)| parameter.level()).fold(FeatureLevel::OLDEST_LIVE, Ord::max);
     let mut changes: Vec<ConfigChange> = Vec::new();
     for ((name, parameter), pair) in found.into_iter().zip(pairs.chunks(2)) {
         changes.extend(parameter.change(view, &pair[1]).map_err(|why| failed(&name, &why))?);
@@ -130,7 +126,6 @@ fn set(view: &View, pairs: &[Bytes]) -> Result<CommandOutcome, Reply> {
     if changes.is_empty() {
         return Ok(Reply::ok().into());
     }
-    require_feature_level(view, "config|set", level)?;
     Ok(ServerAction::Configure(changes).then(Reply::ok()))
 }
 

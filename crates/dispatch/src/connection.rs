@@ -19,8 +19,6 @@ use keyval_messages::client::Reply;
 use keyval_messages::ownership::Role;
 use keyval_resp::{self as resp, Protocol};
 
-pub use crate::deprecated::connection::*;
-
 const BEFORE_LOGIN: Flags =
     Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
 const ALWAYS_AVAILABLE: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::FAST);

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::commands::groups::{GroupTable, Locator};
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
-use keyval_engine::keyspace::readers;
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::follow::parse_range_name;
 use keyval_resp::{self as resp, ProtocolError};
 use keyval_types::{Address, Database, FeatureLevel, RangeId};
 
@@ -63,14 +63,6 @@ pub(super) fn select(state: &mut ConnectionState, _view: &View, arguments: &[Byt
 
 fn parse_index(argument: &[u8]) -> Result<Database, Reply> {
     Ok(keyval_engine::commands::database_number(resp::integer(argument).ok_or_else(errors::not_an_integer)?)?)
-}
-
-/// Like [`plan`], in any database of a mesh without key groups.
-///
-/// # Errors
-/// The error reply, when the command cannot be run.
-pub fn plan_in(spec: &Spec, arguments: CommandArgsVec, layout: Layout, reach: Reach<'_>) -> Result<Plan, Reply> {
-    Planner { layout, table: None }.plan_command(spec, arguments, reach)
 }
 
 /// Plans the commands of a connection by its database's ranges and the mesh's key groups.
@@ -136,11 +128,10 @@ impl<'a> Planner<'a> {
             && (self.layout.database == Database::ZERO && spec.name != "swapdb" || spec.name == "flushall")
     }
 
-    /// Like [`plan_in`], with the key groups.
+    /// Like [`plan`], in any database and with the key groups.
     ///
     /// # Errors
     /// The error reply, when the command cannot be run.
-    #[doc(hidden)]
     pub fn plan_command(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
         Planning { planner: self, reach, runs: Runs::NONE }.plan(spec, arguments)
     }
@@ -289,32 +280,15 @@ fn plan_pinned(spec: &Spec, arguments: CommandArgsVec, range: RangeId, reach: Re
     Ok(plan)
 }
 
-/// `MESH FOLLOW` names a range in a way that tells the tool's feature level ([`readers`]). The head
-/// is always told that level. The selected database does not matter.
-fn plan_follow(spec: &Spec, mut arguments: CommandArgsVec, planner: Planner<'_>) -> Result<Plan, Reply> {
-    let layout = planner.layout;
-    let (level, number) = readers::parse_name(&arguments[2]);
-    // An older tool would omit the ranges of the groups, or the keys that move while it reads.
-    if level < FeatureLevel::KEY_GROUPS && planner.table.is_some_and(|table| !table.groups().is_empty()) {
-        return Err(Reply::error("ERR this mesh has key groups, which only a newer keyval can back up or export"));
-    }
-    // A tool that goes by slots would take its copy for complete.
-    if level < FeatureLevel::TRANSACTIONS && layout.total > layout.sharded {
-        return Err(Reply::error(
-            "ERR this mesh has pinned databases, which only a newer keyval can back up or export",
-        ));
-    }
-    let range = match number {
-        Some(number) => {
-            let number = resp::integer(number).filter(|number| (0..layout.total as i64).contains(number));
-            RangeId(number.ok_or_else(|| Reply::error("ERR there is no such range"))? as u16)
-        }
-        None => match plan(spec, arguments.clone(), layout.sharded, Reach::Mesh)? {
-            Plan::One(request) => request.range(),
-            _ => unreachable!("a slot is in one range"),
-        },
+/// `MESH FOLLOW` names a range together with the tool's feature level. The selected database does not matter.
+fn plan_follow(spec: &Spec, arguments: CommandArgsVec, planner: Planner<'_>) -> Result<Plan, Reply> {
+    let Some((_, range)) = parse_range_name(&arguments[2]).filter(|(level, _)| *level >= FeatureLevel::OLDEST_LIVE)
+    else {
+        return Err(Reply::error("ERR upgrade this tool: this mesh needs keyval 0.7.0 or later to copy its data"));
     };
-    arguments[2] = readers::range_name_at(level, range);
+    if usize::from(range.0) >= planner.layout.total {
+        return Err(Reply::error("ERR there is no such range"));
+    }
     Ok(one(spec, arguments, range))
 }
 
@@ -330,11 +304,11 @@ mod tests {
     fn targets(line: &str, database: i64, reach: Reach<'_>) -> Result<Vec<u16>, Reply> {
         let arguments: CommandArgsVec = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let layout = Layout { total: 18, ..Layout::assumed(16, false, Database::new(database).expect("a database")) };
-        Ok(match plan_in(resolve(&arguments)?, arguments, layout, reach)? {
-            Plan::One(request) => vec![request.to.to_released().0],
-            Plan::Many(requests, _) => requests.iter().map(|request| request.to.to_released().0).collect(),
+        Ok(match (Planner { layout, table: None }).plan_command(resolve(&arguments)?, arguments, reach)? {
+            Plan::One(request) => vec![request.to.id().0],
+            Plan::Many(requests, _) => requests.iter().map(|request| request.to.id().0).collect(),
             Plan::Walk(mut walk) => match walk.begin(0) {
-                Step::Send(requests) => requests.iter().map(|request| request.to.to_released().0).collect(),
+                Step::Send(requests) => requests.iter().map(|request| request.to.id().0).collect(),
                 Step::Reply(_) => Vec::new(),
             },
             other => panic!("{line}: {other:?}"),
@@ -349,10 +323,7 @@ mod tests {
             }
             assert_eq!(targets("MSET a 1 b", 1, reach), Err(errors::wrong_number("mset")));
         }
-        assert_eq!(
-            targets("RENAME a b", 0, Reach::Mesh),
-            Ok(vec![Address::Coordinator(Database::ZERO).to_released().0])
-        );
+        assert_eq!(targets("RENAME a b", 0, Reach::Mesh), Ok(vec![Address::Coordinator(Database::ZERO).id().0]));
         assert_eq!(targets("RENAME a b", 0, Reach::Node(&[])), Err(errors::cross_slot()));
     }
 
@@ -370,14 +341,13 @@ mod tests {
     }
 
     #[test]
-    fn follow_must_name_an_existing_range_once_there_are_pinned_ones() {
-        assert!(targets("MESH FOLLOW 16383", 0, Reach::Mesh).is_err());
-        assert_eq!(targets("MESH FOLLOW range:15", 1, Reach::Mesh), Ok(vec![15]));
-        assert_eq!(targets("MESH FOLLOW range:17", 0, Reach::Mesh), Ok(vec![17]));
-        assert_eq!(targets("MESH FOLLOW any:17", 0, Reach::Mesh), Ok(vec![17]));
-        assert_eq!(targets("MESH FOLLOW level:11:17", 0, Reach::Mesh), Ok(vec![17]));
-        for name in ["range:18", "level:10:18", "level:10", "level:0:1", "level:x:1", "level:1:1"] {
-            assert!(targets(&format!("MESH FOLLOW {name}"), 0, Reach::Mesh).is_err(), "{name}");
+    fn follow_must_name_an_existing_range_and_a_supported_level() {
+        assert_eq!(targets("MESH FOLLOW level:13:15", 1, Reach::Mesh), Ok(vec![15]));
+        assert_eq!(targets("MESH FOLLOW level:99:17", 0, Reach::Mesh), Ok(vec![17]));
+        assert_eq!(targets("MESH FOLLOW level:13:18", 0, Reach::Mesh), Err(Reply::error("ERR there is no such range")));
+        for name in ["0", "range:1", "any:1", "level:12:1", "level:13", "level:x:1"] {
+            let refusal = targets(&format!("MESH FOLLOW {name}"), 0, Reach::Mesh).unwrap_err();
+            assert!(matches!(refusal, Reply::Error(why) if why.contains("upgrade this tool")), "{name}");
         }
     }
 }

@@ -6,7 +6,7 @@
 //! - The rest, and the fields that only keyval has, stay those of the asked node.
 
 use keyval_control::data_size::DataSize;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::node::figures::{CommandFigures, NodeFigures};
 use keyval_messages::pubsub::Topic;
 

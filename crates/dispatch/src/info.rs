@@ -14,7 +14,7 @@ use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
 use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, View};
 use keyval_control::data_size::DataSize;
-use keyval_control::memory_rules::Scope;
+use keyval_dictionary::memory_rules::Scope;
 use keyval_engine::commands::groups::public_name;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
@@ -113,9 +113,7 @@ pub struct InfoRequest {
 impl InfoRequest {
     /// The request that these arguments make.
     pub fn of(state: &ConnectionState, arguments: &[Bytes]) -> Self {
-        // With these words, the tools of 0.6.0 ask each node for its evictions.
-        let is_released_tool = arguments[1..] == ["server", "memory", "stats", "commandstats"];
-        if is_released_tool || is_node_monitor(state) || arguments[1..].iter().any(|it| is_node_option(it)) {
+        if is_node_monitor(state) || arguments[1..].iter().any(|it| is_node_option(it)) {
             return Self { is_for_node: true, ..Self::default() };
         }
         let needs_commands = ["commandstats", "latencystats"].iter().any(|section| selects(arguments, section, false));

@@ -161,7 +161,6 @@ impl KeyWalk {
     }
 
     /// Whether the keys in the replies to a step stay in memory after it.
-    #[doc(hidden)]
     pub fn keeps_keys(&self) -> bool {
         !matches!(&self.delegate, Some(Delegate::Slots(walk)) if !walk.keeps_keys())
     }
@@ -178,7 +177,6 @@ impl KeyWalk {
     }
 
     /// The first step. `seed` decides what `RANDOMKEY` finds.
-    #[doc(hidden)]
     pub fn begin(&mut self, seed: u64) -> Step {
         if self.delegate.is_some() {
             return self.advance(Vec::new());
@@ -189,7 +187,6 @@ impl KeyWalk {
     }
 
     /// The next step, from the replies to the last one's requests, in their order.
-    #[doc(hidden)]
     pub fn advance(&mut self, replies: Vec<Reply>) -> Step {
         match &mut self.delegate {
             Some(Delegate::Slots(walk)) => return walk.step(replies),

@@ -3,8 +3,8 @@
 //! A range that does not answer keeps its last known count, so `INFO` works while a part of the mesh is down.
 
 use keyval_control::availability::Availability;
-use keyval_control::dictionary::{Dictionary, Shard};
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
+use keyval_dictionary::{Dictionary, Shard};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
@@ -75,14 +75,6 @@ impl KeyCounts {
         self.record_ranges(census, &[range], reply);
     }
 
-    /// Like [`KeyCounts::record`], for a range and this many consecutive ones after it.
-    #[doc(hidden)]
-    #[deprecated(since = "0.7.0", note = "a run may have ranges that are not consecutive")]
-    pub fn record_run(&mut self, census: u64, (first, following): (RangeId, u16), reply: &Reply) {
-        let ranges: Vec<RangeId> = (first.0..=first.0 + following).map(RangeId).collect();
-        self.record_ranges(census, &ranges, reply);
-    }
-
     /// Like [`KeyCounts::record`], for the ranges of a run. Each gets an equal share, which stands in
     /// for its count if the shard splits and a part of it fails.
     fn record_ranges(&mut self, census: u64, run: &[RangeId], reply: &Reply) {
@@ -101,7 +93,6 @@ impl KeyCounts {
     }
 
     /// Like [`KeyCounts::record`], for a request that [`requests`] has made by this dictionary: its range, and how many follow it.
-    #[doc(hidden)]
     pub fn record_request(&mut self, census: u64, dictionary: &Dictionary, run: (RangeId, u16), reply: &Reply) {
         self.record_ranges(census, ranges_of(&dictionary.shard_with(run.0), run), reply);
     }

@@ -18,24 +18,20 @@ pub mod blocking;
 mod clearance;
 pub mod client_control;
 mod client_filter;
-#[doc(hidden)]
 pub mod client_list;
 pub mod cluster;
 mod configuration;
 pub mod connection;
 mod database;
-pub mod deprecated;
 mod diagnostics;
 mod discovery;
 mod fan_out;
-#[doc(hidden)]
 pub mod figures;
 mod help;
 mod info;
 mod json;
 mod key_filter;
 pub mod key_walk;
-#[doc(hidden)]
 pub mod keyspace_census;
 mod measurements;
 mod memory_doctor;
@@ -55,7 +51,6 @@ pub mod server;
 mod slot_walk;
 mod spec;
 mod state;
-#[doc(hidden)]
 pub mod statistics;
 mod streams;
 mod table;
@@ -80,24 +75,17 @@ pub mod libraries {
     pub const LOADER_NAME: &str = "keyval-loader";
 }
 
-#[doc(hidden)]
+pub use database::Layout;
 pub use database::Planner;
 pub use database::Planning;
-pub use database::{Layout, plan_in};
-#[allow(deprecated)]
-pub use deprecated::{Scope, execute};
 pub use fan_out::Reach;
-#[doc(hidden)]
 pub use figures::ClientTotals;
-#[doc(hidden)]
 pub use info::{InfoRequest, info_from, info_with_totals};
 use keyval_engine::commands::glob;
 pub use keyval_engine::commands::{Executed, KeyMap, errors};
-#[allow(deprecated)]
-pub use keyval_engine::deprecated::commands::{Ask, Brief, Fact, brief, brief_at, brief_of};
 pub use merge::Merge;
 pub use plan::{Plan, plan};
 pub use runs::Runs;
-pub use search::{IndexAccess, with_categories_of};
+pub use search::IndexAccess;
 pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work, is_search, keys, precedence};
 pub use table::{TABLE, admit, find, lookup, resolve};

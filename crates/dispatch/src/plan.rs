@@ -1,7 +1,7 @@
 //! Turns a command into requests to ranges, and merges their replies into the client's.
 //!
 //! On the client port a command may concern any ranges, and some multi-key commands are split between them, which is not atomic.
-//! A session sends those to the coordinator instead, unless `client.multi_key` says otherwise.
+//! A session sends those to the coordinator instead.
 //! On the cluster port nothing is split, because cluster clients group keys by slot themselves. There, a command without keys
 //! covers only the ranges that this node heads, because those clients send it to every primary.
 //! `slot_walk` adds their keys in groups. If there is only one primary, the session plans such a

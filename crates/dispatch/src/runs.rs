@@ -4,10 +4,10 @@
 //! each shard, key group and pinned database. Below feature level 13 they must also be consecutive. A
 //! head that no longer has a run as it was planned asks for a new plan.
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::commands::groups::Locator;
 use keyval_messages::request::{RangeRequest, run_digest};
-use keyval_types::{FeatureLevel, RangeId, ShardId};
+use keyval_types::{RangeId, ShardId};
 
 use super::fan_out::Reach;
 
@@ -70,13 +70,12 @@ impl<'a> Runs<'a> {
                 break;
             }
         }
-        (dictionary.feature_level() >= FeatureLevel::SHARD_RUNS || runs.iter().all(|run| run.digest == 0))
-            .then_some(runs)
+        Some(runs)
     }
 
     /// The shard of a range, if a run may join it with others that are not consecutive.
     pub(crate) fn shard_of(self, range: RangeId) -> Option<ShardId> {
-        let dictionary = self.0.filter(|it| it.feature_level() >= FeatureLevel::SHARD_RUNS)?;
+        let dictionary = self.0?;
         (usize::from(range.0) < dictionary.sharded_ranges()).then(|| dictionary.shard_of(range))
     }
 

@@ -2,22 +2,23 @@
 
 use bytes::Bytes;
 use keyval_acl::{KeyAccess, User};
-use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_search::UNSUPPORTED_COMMANDS;
 use keyval_types::Database;
 
-use super::spec::{DEFAULTS, Flags, SEARCH_GROUP, Spec, Work, is_search};
+use super::spec::{DEFAULTS, Flags, SEARCH_GROUP, Spec, Work};
 
+// The ACL categories are those of Redis 8, which do not follow from the flags.
 const READ: Spec = Spec {
-    flags: Flags::READONLY.and(Flags::NOSCRIPT),
-    categories: &["search"],
+    flags: Flags::READONLY.and(Flags::NOSCRIPT).and(Flags::LISTED_CATEGORIES),
+    categories: &["search", "read"],
     group: SEARCH_GROUP,
     since: "8.0.0",
     work: Work::Connection(|_, _, _| Reply::error("ERR search commands need a connection to a running node").into()),
     ..DEFAULTS
 };
-const WRITE: Spec = Spec { flags: Flags::WRITE.and(Flags::NOSCRIPT), ..READ };
+const WRITE: Spec =
+    Spec { flags: Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::LISTED_CATEGORIES), categories: &["search"], ..READ };
 const GROW: Spec = Spec { complexity: "O(1); existing keys are indexed in the background", ..WRITE };
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -26,7 +27,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "ft.dropindex",
         arity: -2,
-        categories: &["search", "dangerous"],
+        categories: &["search", "write", "slow", "dangerous"],
         summary: "Removes an index, and with DD its documents.",
         complexity: "O(1), or O(N) in the number of documents with DD",
         ..WRITE
@@ -34,7 +35,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "ft.tagvals",
         arity: 3,
-        categories: &["search", "dangerous"],
+        categories: &["search", "read", "slow", "dangerous"],
         summary: "Returns the distinct values of a tag field.",
         complexity: "O(N) in the number of documents",
         ..READ
@@ -42,12 +43,14 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "ft.info",
         arity: 2,
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.and(Flags::LISTED_CATEGORIES),
+        categories: &["search"],
         summary: "Returns the definition and the figures of an index.",
         ..READ
     },
     Spec {
         name: "ft._list",
+        categories: &["search", "admin", "slow"],
         arity: 1,
         summary: "Returns the names of the indexes.",
         complexity: "O(N) in the number of indexes",
@@ -65,6 +68,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "ft.aggregate",
+        categories: &["search", "read", "fast"],
         arity: -3,
         summary: "Groups, computes and sorts over the documents that match a query.",
         complexity: "O(N) in the number of documents that may match",
@@ -78,7 +82,13 @@ pub(super) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of documents that may match",
         ..READ
     },
-    Spec { name: "ft.config", arity: -3, summary: "Returns the fixed settings of search.", ..READ },
+    Spec {
+        name: "ft.config",
+        categories: &["search", "admin"],
+        arity: -3,
+        summary: "Returns the fixed settings of search.",
+        ..READ
+    },
     Spec {
         name: "ft.cursor",
         arity: -4,
@@ -88,40 +98,10 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
 ];
 
-/// The same entries with the ACL categories of Redis 8, which do not follow from the flags.
-static REDIS_8_COMMANDS: [Spec; COMMANDS.len()] = {
-    let mut entries = [READ; COMMANDS.len()];
-    let mut index = 0;
-    while index < COMMANDS.len() {
-        let spec = COMMANDS[index];
-        let categories: &[&str] = match spec.name.as_bytes() {
-            b"ft.search" | b"ft.hybrid" | b"ft.cursor" => &["search", "read"],
-            b"ft.aggregate" => &["search", "read", "fast"],
-            b"ft.tagvals" => &["search", "read", "slow", "dangerous"],
-            b"ft.dropindex" => &["search", "write", "slow", "dangerous"],
-            b"ft._list" => &["search", "admin", "slow"],
-            b"ft.config" => &["search", "admin"],
-            _ => &["search"],
-        };
-        entries[index] = Spec { categories, flags: spec.flags.and(Flags::LISTED_CATEGORIES), ..spec };
-        index += 1;
-    }
-    entries
-};
-
-/// The entry of a command with the ACL categories that it has in a mesh.
-#[inline]
-pub fn with_categories_of(spec: &Spec, compatibility: Compatibility) -> &Spec {
-    if compatibility < Compatibility::V0_5 || !is_search(spec) {
-        return spec;
-    }
-    REDIS_8_COMMANDS.iter().find(|entry| entry.name == spec.name).expect("every search command has both entries")
-}
-
 /// A search command that is to be checked against the keys of its indexes, which its arguments do not name.
 #[derive(Clone, Copy, Debug)]
 pub struct IndexAccess<'a> {
-    /// Its entry, from [`with_categories_of`].
+    /// Its entry.
     pub spec: &'a Spec,
     /// A rule such as `+ft.search|books` allows a command only with this argument.
     pub first_argument: Option<&'a [u8]>,

@@ -4,7 +4,6 @@
 
 use bytes::Bytes;
 
-#[doc(hidden)]
 pub use crate::discovery::{
     Handshake, counts_as_use, first_use, is_probe, lists_replicas, primary_in_use, record_of, replica_role,
     standalone_refusal,
@@ -49,7 +48,6 @@ const EVENTS: [&str; 14] = [
 
 /// Turns Lettuce's `PSUBSCRIBE *` into a subscription that needs no login. Lettuce cannot connect without it, and means by it the
 /// events of a sentinel, of which `+switch-master` is the only one here.
-#[doc(hidden)]
 pub fn narrow_subscription(state: &ConnectionState, arguments: &mut [Bytes]) {
     if let [command, pattern] = arguments
         && command.eq_ignore_ascii_case(b"psubscribe")

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 
 use super::action::CommandOutcome;
 pub use super::action::ServerAction;
@@ -72,12 +72,6 @@ pub fn runs_alone(spec: &Spec) -> bool {
             | "client|no-touch"
             | "sentinel|failover"
     ) || matches!(need(spec), Some(Need::Statistics | Need::Logs))
-}
-
-pub(super) fn require_feature_level(view: &View, name: &str, level: FeatureLevel) -> Result<(), Reply> {
-    let dictionary = &view.published.as_ref().ok_or_else(errors::joining)?.dictionary;
-    let level = dictionary.require_feature_level(level);
-    level.map_err(|why| Reply::error(format!("ERR '{name}' {why}")))
 }
 
 fn is(view: &View, flag: fn(&NodeStats) -> bool) -> bool {

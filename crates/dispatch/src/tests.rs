@@ -1,8 +1,5 @@
 //! Tests of admission, routing and merging, and of the connection commands. tests/commands covers each command's replies.
 
-// The deprecated `execute` takes a shared keyspace, which suits these tests and keeps it covered.
-#![allow(deprecated)]
-
 mod groups;
 mod layers;
 mod memory_rules;
@@ -18,8 +15,8 @@ use proptest::prelude::*;
 use super::connection::{need, run};
 use super::view::{ConnectionState, Identity, PortKind, View};
 use super::*;
-use keyval_control::dictionary::{Dictionary, RemovedNode};
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
+use keyval_dictionary::{Dictionary, RemovedNode};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::client::Reply;
@@ -28,10 +25,15 @@ use keyval_messages::ownership::{
     Addresses, Chain, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
 use keyval_messages::request::RangeRequest;
-use keyval_resp::{Protocol, encode_flat};
+use keyval_resp::Protocol;
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, RangeId, Slot, Term, Version};
 
 const RANGES: usize = 64;
+
+/// Runs a data command on a copy of the keyspace.
+fn execute(keyspace: &Keyspace, now: Now, arguments: &[Bytes]) -> Executed {
+    keyval_engine::commands::execute(&mut keyspace.clone(), now, arguments)
+}
 
 fn words(text: &str) -> Vec<Bytes> {
     text.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
@@ -431,41 +433,6 @@ fn slot_maps_list_only_nodes_with_an_address() {
     let Reply::Verbatim(info) = run_line(&mut state, &view, "CLUSTER INFO") else { panic!("text") };
     assert!(info.contains("cluster_state:fail\r\n"), "{info}");
     assert!(info.contains("cluster_slots_pfail:1024\r\ncluster_slots_fail:3072\r\n"), "{info}");
-
-    let address =
-        |slot| cluster::head_address(view.published.as_ref().expect("set above"), Slot(slot)).map(str::to_owned);
-    assert_eq!((address(0), address(1024), address(4096)), (Some("[::1]:7234".into()), None, Some("ten:7234".into())));
-}
-
-#[test]
-fn without_fixed_roles_a_drone_that_heads_no_slot_is_listed_as_a_replica_of_every_primary() {
-    let published = published(|_, dictionary| {
-        let level = keyval_types::FeatureLevel::PARTIAL_FAILURES;
-        *dictionary = Dictionary::bootstrap_at(level, MeshId(5), dictionary.settings.clone(), candidate(1, "[::1]"));
-        let nodes = [(2, "head"), (3, "idle"), (4, "suspect"), (5, "draining")];
-        for (number, host) in nodes {
-            let standing = if host == "suspect" { MemberState::Suspect } else { MemberState::Up };
-            let mut member = keyval_messages::ownership::Member::new(number as u16, candidate(number, host), standing);
-            member.drains = host == "draining";
-            dictionary.roster.insert(NodeId(number), member);
-        }
-        let holders = vec![Replica { node: NodeId(2), incarnation: Incarnation(1), state: ReplicaState::Serving }];
-        dictionary.chains[0] = Arc::new(Chain { holders, ..(*dictionary.chains[0]).clone() });
-    });
-    let view = View { published, ..view() };
-    let Reply::Array(runs) = run_line(&mut ConnectionState::new(1, false), &view, "CLUSTER SLOTS") else {
-        panic!("runs")
-    };
-    let hosts = |run: &Reply| {
-        let Reply::Array(run) = run else { panic!("{run:?}") };
-        let host = |node: &Reply| match node {
-            Reply::Array(fields) => fields[0].clone(),
-            other => panic!("{other:?}"),
-        };
-        run[2..].iter().map(host).collect::<Vec<_>>()
-    };
-    let expected = [["head", "idle"], ["::1", "idle"]].map(|hosts| hosts.map(Reply::text).to_vec());
-    assert_eq!(runs.iter().map(hosts).collect::<Vec<_>>(), expected);
 }
 
 #[test]
@@ -552,21 +519,6 @@ fn few_commands_need_the_optional_parts_of_the_view() {
             "waitaof"
         ]
     );
-}
-
-proptest! {
-    /// Reading a command in place gives the same result as parsing it first, whatever follows it in the input.
-    #[test]
-    fn a_fast_path_command_reads_the_same_in_place(
-        name in "(?i-u)get|set|incr|decr|incrby|setex|del|gets|exists|ttl|expire",
-        rest in vec("(?i-u)[a-z]{0,12}|-?[0-9]{1,3}|ex|px", 0..5),
-        behind in vec(any::<u8>(), 0..8),
-    ) {
-        let words: Vec<Bytes> = std::iter::once(name).chain(rest).map(Bytes::from).collect();
-        let written = encode_flat(&Reply::Array(words.iter().cloned().map(Reply::Bulk).collect()), Protocol::Resp2);
-        let input = [&written[..], &behind].concat();
-        prop_assert_eq!(brief_at(&input, 1_000), brief_of(&words, 1_000).map(|brief| (brief, written.len())));
-    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Member, ReplicaState};
 use keyval_resp::{self as resp, Protocol};

@@ -14,10 +14,11 @@ mod tests;
 mod watches;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::watch_request;
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, NodeId, RangeId};
 
 use super::database::{Layout, Planner};
@@ -25,7 +26,6 @@ use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 pub use super::work::Control;
 use exec::LocalCommands;
-#[doc(hidden)]
 pub use exec::Remainder;
 use queue::Queue;
 pub(super) use table::COMMANDS;
@@ -65,11 +65,11 @@ pub enum Step {
     /// Replies.
     Reply(Reply),
     /// Sends a request, whose reply is the client's.
-    Forward(Request),
+    Forward(RangeRequest),
     /// Sends a request and passes its reply to [`Transaction::resume`], before it starts another command.
-    Await(Request, Continuation),
+    Await(RangeRequest, Continuation),
     /// The same for several requests, whose replies are passed on as one array.
-    AwaitAll(Vec<Request>, Continuation),
+    AwaitAll(Vec<RangeRequest>, Continuation),
     /// Calls [`Transaction::resume`] with this reply at once.
     Resume(Reply, Continuation),
 }
@@ -87,7 +87,6 @@ pub fn note_relocated(continuation: &mut Continuation, index: u32) {
 
 impl Continuation {
     /// Whether a queued command may wait for other nodes, so that the session must use [`Transaction::remainder`].
-    #[doc(hidden)]
     pub fn may_wait(&self) -> bool {
         matches!(&self.0, Rest::Exec(local, _) if local.may_wait())
     }
@@ -97,7 +96,7 @@ impl Continuation {
 enum Rest {
     Watch(Vec<(RangeId, Vec<Bytes>)>, Vec<u32>),
     /// Holds the requests that release the watched keys, if a coordinator has to check those first.
-    Exec(LocalCommands, Vec<Request>),
+    Exec(LocalCommands, Vec<RangeRequest>),
 }
 
 /// The transaction state of one connection.
@@ -139,7 +138,6 @@ impl Transaction {
     }
 
     /// The source of a script that a queued `SCRIPT LOAD` will store. A later `EVALSHA` of the transaction needs it before then.
-    #[doc(hidden)]
     pub fn queued_script(&self, sha: Sha) -> Option<Bytes> {
         self.queue.as_ref()?.scripts.get(&sha).cloned()
     }
@@ -165,7 +163,6 @@ impl Transaction {
     }
 
     /// The range whose head would run the open transaction. None if a coordinator would, or if its keys do not allow either.
-    #[doc(hidden)]
     pub fn range(&self, routing: &Routing<'_>) -> Option<RangeId> {
         exec::destination(self.queue.as_ref()?, &self.watches, routing).ok()?.range()
     }
@@ -240,7 +237,6 @@ impl Transaction {
     ///
     /// # Errors
     /// The client's reply, if no command is to run.
-    #[doc(hidden)]
     pub fn remainder(&mut self, continuation: Continuation, reply: Reply) -> Result<Remainder, Reply> {
         match continuation.0 {
             Rest::Watch(ranges, relocated) => Err(self.watches.record_all(ranges, &relocated, reply)),
@@ -258,7 +254,7 @@ impl Transaction {
     }
 
     /// The requests that tell heads of keys that are no longer watched, or fetch keys that could not be watched. Their order and replies do not matter.
-    pub fn take_releases(&mut self) -> Vec<Request> {
+    pub fn take_releases(&mut self) -> Vec<RangeRequest> {
         self.watches.take_releases()
     }
 
@@ -272,13 +268,9 @@ impl Transaction {
             routing.layout.map.shared_range(keys)?;
         }
         let ranges = self.watches.unwatched(routing.planner().locator(), keys)?;
-        let request = |(range, keys): &(RangeId, Vec<Bytes>)| Request {
-            range: *range,
-            words: watch_request(keys.clone()),
-            write: false,
-            session: 0,
-        };
-        let mut requests: Vec<Request> = ranges.iter().map(request).collect();
+        let request =
+            |(range, keys): &(RangeId, Vec<Bytes>)| RangeRequest::command(*range, watch_request(keys.clone()), false);
+        let mut requests: Vec<RangeRequest> = ranges.iter().map(request).collect();
         Ok(match requests.len() {
             0 => Step::Reply(Reply::ok()),
             1 => Step::Await(requests.remove(0), Continuation(Rest::Watch(ranges, Vec::new()))),

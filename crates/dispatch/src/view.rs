@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyval_control::compatibility::Compatibility;
-use keyval_control::election::Published;
-use keyval_control::memory_rules::{MemoryRules, Scope};
-use keyval_control::redis_version::RedisVersion;
+use keyval_dictionary::Published;
+use keyval_dictionary::memory_rules::{MemoryRules, Scope};
+use keyval_dictionary::redis_version::RedisVersion;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Addresses, Member, MemberState, Role};
 use keyval_messages::statistics::Config;
@@ -16,10 +15,6 @@ use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId
 use super::measurements::{CommandLog, CommandStats, LatencyEvents};
 use super::state::{PauseMode, ReplyMode, Subscriptions, Tracking};
 
-pub use crate::deprecated::view::*;
-
-/// The Redis version that a mesh reports by default if its compatibility is 0.4 or lower. `INFO` has the one in effect.
-pub const REDIS_VERSION: &str = "7.2.4";
 /// The version of keyval.
 pub const KEYVAL_VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -246,9 +241,6 @@ pub struct NodeStats {
     pub commander_lease_expired: bool,
     /// Error replies, by their code.
     pub errors: BTreeMap<String, u64>,
-    /// Always empty.
-    #[deprecated(note = "use `command_stats`")]
-    pub per_command: BTreeMap<String, (u64, u64)>,
     /// The commands that were called or rejected, by their names in the table. Filled in for `Need::Statistics`.
     pub command_stats: BTreeMap<&'static str, CommandStats>,
     /// The command logs, by their kind. Filled in for `Need::Logs`.
@@ -314,11 +306,6 @@ impl View {
     /// What `CONFIG SET` has set, if a mesh is known.
     pub fn config(&self) -> Option<&RuntimeConfig> {
         self.published.as_ref().map(|published| &published.dictionary.config)
-    }
-
-    /// The release whose defaults the mesh uses.
-    pub(crate) fn compatibility(&self) -> Compatibility {
-        self.published.as_ref().map_or(Compatibility::NEWEST, |published| Compatibility::of(&published.dictionary))
     }
 
     /// The Redis version that the mesh reports.

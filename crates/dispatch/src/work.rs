@@ -90,6 +90,8 @@ pub struct Catalog<'a> {
     pub cached: &'a dyn Fn(Sha) -> Option<Bytes>,
     /// Bounds the time for checking a script or library.
     pub clock: Clock,
+    /// The value of `redis.REDIS_VERSION_NUM` while a library loads.
+    pub redis_version: u32,
 }
 
 /// What the session does for a subcommand.

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use keyval_search::{Definition, Document, Error, FieldValue, KeyType};
+use keyval_types::document::{Document, FieldValue, KeyType};
 
 use crate::keyspace::{Collection, Element, Keyspace, Kind};
 use crate::values::json::{self, JsonNode, Path, Search, Style, Type, Writer};
@@ -13,14 +13,6 @@ const MAX_SEARCHED_FIELDS: usize = 4_096;
 
 /// The levels of arrays that an index reads.
 const ARRAY_DEPTH: usize = 2;
-
-/// Reads the arguments of `FT.CREATE`.
-///
-/// # Errors
-/// If they are invalid.
-pub fn parse_definition(arguments: &[Bytes]) -> Result<Definition, Error> {
-    Definition::parse(arguments, &is_valid_path)
-}
 
 /// Whether a JSONPath is valid.
 pub fn is_valid_path(path: &[u8]) -> bool {

@@ -3,7 +3,6 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod commands;
-pub mod deprecated;
 pub mod documents;
 pub mod intents;
 pub mod keyspace;

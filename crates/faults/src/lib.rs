@@ -1,5 +1,4 @@
 //! Fault injection for the simulator. Both modules do nothing in a production build.
 
-mod deprecated;
 pub mod planted;
 pub mod sites;

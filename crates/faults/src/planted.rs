@@ -79,7 +79,6 @@ bugs! {
     StageSkipped "stage-skipped" "G31: a reference starts before the values ahead of it are acknowledged",
     FailureForgotten "failure-forgotten" "G31: a reference runs although a value ahead of it has failed",
     TermsAtOnce "terms-at-once" "G32: a new failure timeout or replication factor applies at once, without a transition",
-    MiddleReplies "middle-replies" "G33: the client's node answers a write from its replica although another replica follows",
     WindowSlides "window-slides" "write-behind: the flush window restarts with each range that changes",
     ThroughUnsynced "through-unsynced" "write-through: a write is acknowledged before the archive has it",
     ElementsNotCopied "elements-not-copied" "G8: a copy ends after the keys, without the elements of large collections",
@@ -136,7 +135,7 @@ impl std::str::FromStr for Bug {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let found = Self::ALL.iter().copied().find(|bug| bug.name() == name);
-        found.ok_or_else(|| format!("no bug is named {name:?}; `keyval sim plants` lists them"))
+        found.ok_or_else(|| format!("no bug is named {name:?}; `keyval-lab sim plants` lists them"))
     }
 }
 
@@ -175,7 +174,6 @@ mod switches {
     }
 
     /// Plants a bug for the calling thread, so that other tests can run meanwhile.
-    #[doc(hidden)]
     pub fn plant_in_thread(bug: Option<Bug>) {
         IN_THREAD.set(bug);
     }

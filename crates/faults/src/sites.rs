@@ -8,8 +8,6 @@
 
 use std::cell::Cell;
 
-pub use crate::deprecated::sites::*;
-
 macro_rules! sites {
     ($($site:ident $name:literal $what:literal,)*) => {
         /// A fault site. Each variant describes what happens when it fires.
@@ -65,7 +63,6 @@ impl SiteState {
     }
 
     /// Whether any site is enabled.
-    #[doc(hidden)]
     pub fn is_any_enabled(&self) -> bool {
         self.on != 0
     }

@@ -5,6 +5,7 @@ use std::fs::OpenOptions;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -53,10 +54,21 @@ pub fn start(nodes: &[NodePlan], copies: Option<u8>) -> Result<Running, String> 
     Ok(running)
 }
 
+static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+
+/// Names the binary that runs the nodes, in a process that is not `keyval` itself.
+///
+/// # Panics
+/// When it is called twice.
+pub fn set_program(path: PathBuf) {
+    PROGRAM.set(path).expect("the program is set once");
+}
+
 /// Starts one of `count` nodes, which share the memory limit of this process's cgroup.
 fn spawn(node: &NodePlan, copies: Option<u8>, count: usize) -> std::io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(&node.log)?;
-    Command::new(node.program.clone().map_or_else(std::env::current_exe, Ok)?)
+    let program = node.program.as_ref().or(PROGRAM.get()).cloned().map_or_else(std::env::current_exe, Ok)?;
+    Command::new(&program)
         .args(arguments(node, copies))
         // Another binary may be a release that lacks this flag.
         .args(node.program.is_none().then(|| format!("--nodes-in-cgroup={count}")))
@@ -66,6 +78,7 @@ fn spawn(node: &NodePlan, copies: Option<u8>, count: usize) -> std::io::Result<C
         // Ctrl-C reaches every process of the terminal's group. With their own groups, the nodes get one signal, from this process.
         .process_group(0)
         .spawn()
+        .map_err(|error| std::io::Error::new(error.kind(), format!("{}: {error}", program.display())))
 }
 
 /// The command line of a node. Per-node settings are flags, because flags override the `KEYVAL__*` variables that all nodes inherit.

@@ -67,8 +67,9 @@ impl Sha {
     /// The SHA-1 of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         let digest = sha1_smol::Sha1::from(bytes).digest().bytes();
-        let digit = |index: usize| digest[index / 2] >> (4 - index % 2 * 4) & 15;
-        Self(std::array::from_fn(|index| b"0123456789abcdef"[usize::from(digit(index))]))
+        let mut digits = [0; 40];
+        hex::encode_to_slice(digest, &mut digits).expect("a SHA-1 has 20 bytes");
+        Self(digits)
     }
 
     /// Reads 40 hexadecimal digits in any case.

@@ -4,8 +4,6 @@ use std::{fs, io};
 
 use tikv_jemalloc_ctl::{Access, AsName, arenas, background_thread, epoch, stats};
 
-pub use crate::deprecated::allocator::*;
-
 /// How long free pages stay with the process, in milliseconds. This is jemalloc's default.
 const DECAY_MS: isize = 10_000;
 

@@ -3,7 +3,6 @@
 pub mod allocator;
 pub mod cgroup;
 pub mod clock;
-mod deprecated;
 pub mod files;
 pub mod limits;
 pub mod output;

@@ -4,13 +4,13 @@
 //! leave together, once none of them waits for replication any more.
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::errors;
 use keyval_engine::commands::signal::error_text;
 use keyval_engine::commands::{Call, ReplyWriter};
 use keyval_messages::batch::CommandBatch;
+use keyval_messages::batch::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_messages::client::Reply;
-use keyval_messages::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_messages::request::Outcome;
 use keyval_resp::{self as resp, Protocol};
 use keyval_store::direct::{Client, ClientOptions, DirectCall, Execution, Lookahead};
@@ -42,7 +42,6 @@ pub struct Bundle {
     /// The reply to each command that has run, with its execution time in nanoseconds.
     answers: SmallVec<[(Answer, u64); 1]>,
     encoded: Bytes,
-    is_left_to_tail: bool,
 }
 
 #[derive(Debug)]
@@ -71,7 +70,7 @@ impl Bundle {
     /// The bundle for a message from a router of this node.
     pub fn local(message: CommandBatch, client: ClientOptions) -> Self {
         let answers = SmallVec::new();
-        Self { message, peer: None, client: Some(client), answers, encoded: Bytes::new(), is_left_to_tail: false }
+        Self { message, peer: None, client: Some(client), answers, encoded: Bytes::new() }
     }
 
     /// The bundle for a message from another node.
@@ -82,7 +81,7 @@ impl Bundle {
         let client =
             database.map(|database| ClientOptions { protocol, database, forwards: true, replica_reads: false });
         let answers = SmallVec::new();
-        Self { message, peer: Some(peer), client, answers, encoded: Bytes::new(), is_left_to_tail: false }
+        Self { message, peer: Some(peer), client, answers, encoded: Bytes::new() }
     }
 
     /// The worker that has the shard of the first command, according to the store of any worker.
@@ -158,24 +157,12 @@ impl Bundle {
                     store.count_forwarded(call.range(), peer);
                 }
                 rest = &rest[command.bytes.len()..];
-                // Only the head's own message can carry an execution time.
-                self.is_left_to_tail = numbering.as_ref().is_some_and(|numbering| numbering.is_from_tail)
-                    && rest.is_empty()
-                    && matches!(self.answers[..], [(Answer::Waiting, 0)])
-                    && id.is_some_and(|id| store.leave_reply_to_tail(now, call.range(), &id));
             }
         }
         if !encoded.is_empty() {
             self.encoded = encoded.split().freeze();
         }
-        if self.is_left_to_tail { 0 } else { waiting }
-    }
-
-    /// Whether the bundle has run and must be dropped without a reply, because its sender gets that
-    /// with the replicated write.
-    #[inline]
-    pub fn is_left_to_tail(&self) -> bool {
-        self.is_left_to_tail
+        waiting
     }
 
     /// Takes the outcome of a write that has waited for replication. The head has applied it, so any

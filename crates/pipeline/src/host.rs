@@ -1,6 +1,6 @@
 //! What a pipeline needs to know of its connection, and what it reports for the statistics.
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::statistics::{ReplyKind, reply_bytes};
 use keyval_engine::commands::Call;
 use keyval_engine::commands::groups::Locator;

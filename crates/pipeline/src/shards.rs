@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::commands::cross_range::{Confinement, any_range, may_escape, widen};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::exec_call;

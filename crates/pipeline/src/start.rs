@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::commands::scripting::ScriptKind;
 use keyval_engine::commands::{Args, Call, Precedence, ReplyWriter};
 use keyval_messages::client::Reply;
@@ -119,10 +119,7 @@ impl<H: Host> Start<'_, '_, H> {
     fn queue_pop(&mut self, command: ParsedCommand<'_>, access: Access) -> bool {
         let place = self.batch.next_place();
         let dictionary = dictionary_of(self.context.store);
-        let is_queued = needs_numbers(dictionary)
-            && dictionary.feature_level() >= FeatureLevel::FORWARDED_POPS
-            && self.batch.pop.take_turn()
-            && self.queue(command, access, false);
+        let is_queued = needs_numbers(dictionary) && self.batch.pop.take_turn() && self.queue(command, access, false);
         if is_queued {
             self.batch.pop.begin(place);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_store::direct::ClientOptions;
 use keyval_store::exactly_once::{Numbers, Sender};
 use keyval_store::router::raw::RawCommands;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{ChainFrame, ReplicaDigest};
 use keyval_messages::pool::Pool;

@@ -9,12 +9,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState};
 use keyval_messages::rewind::{RewindFrame, RewindMessage};
-use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, NodeId, RangeId, ShardId, Stamp, Version};
+use keyval_types::{Epoch, Generation, Incarnation, NodeId, RangeId, ShardId, Stamp, Version};
 
 use crate::context::{Context, Effect, Environment};
 use crate::exactly_once::WriteId;
@@ -288,10 +288,7 @@ impl Membership {
     pub(crate) fn sound_source(&self, env: &Environment) -> Option<&Replica> {
         let (place, _) = self.role.filter(|(_, state)| !state.serves())?;
         let (predecessor, earlier) = self.chain.holders[..place].split_last()?;
-        if !env.slow_peers.contains(&predecessor.node)
-            || !env.mesh.has_level(FeatureLevel::SLOW_DISKS)
-            || planted::is(Bug::CopiesFromSick)
-        {
+        if !env.slow_peers.contains(&predecessor.node) || planted::is(Bug::CopiesFromSick) {
             return None;
         }
         earlier.iter().rfind(|replica| !env.slow_peers.contains(&replica.node))
@@ -327,12 +324,12 @@ impl Membership {
     }
 
     #[cfg(feature = "test-util")]
-    pub(crate) fn model_state(&self, has_reply_log: bool) -> String {
-        // The other fields are derived from the chain, and the model's one range is never regrouped.
+    pub(crate) fn model_state(&self) -> String {
+        // The other fields are derived from the chain, and the model has no reply log and no regrouping.
         let Self {
             role,
             epoch,
-            head_since,
+            head_since: _,
             id: _,
             serving: _,
             is_only_holder: _,
@@ -340,7 +337,7 @@ impl Membership {
             shard: _,
             role_in_parent: _,
         } = self;
-        format!("{role:?}{epoch:?}{:?}", has_reply_log.then_some(head_since))
+        format!("{role:?}{epoch:?}")
     }
 }
 

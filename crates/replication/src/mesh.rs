@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
-use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Timing, Version};
+use keyval_types::{Database, NodeId, RangeId, Timing, Version};
 
 /// What a store knows about the mesh. All of it comes from one dictionary, and has defaults until the first is adopted.
 #[derive(Clone, Debug)]
@@ -134,11 +134,6 @@ impl MeshView {
     #[inline]
     pub fn backup_log_ms(&self) -> Option<u64> {
         self.backup_log_ms
-    }
-
-    /// Whether the mesh has committed this feature level.
-    pub fn has_level(&self, level: FeatureLevel) -> bool {
-        self.dictionary.as_ref().is_some_and(|dictionary| dictionary.feature_level() >= level)
     }
 
     pub(crate) fn is_under_replicated(&self, chain: &Chain) -> bool {

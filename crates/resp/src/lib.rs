@@ -10,7 +10,6 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod decode;
-pub mod deprecated;
 mod double;
 mod encode;
 mod in_place;
@@ -26,7 +25,7 @@ pub use encode::{
     encode, encode_aggregate_header, encode_array, encode_bytes, encode_flat, encode_length, encode_piece,
 };
 pub use encode::{encode_double, encode_header, encode_integer, format_integer};
-pub use in_place::{BorrowedCommand, borrow_arguments, borrow_command, borrow_fixed_command, borrow_named_command};
+pub use in_place::borrow_arguments;
 pub use parser::Parser;
 pub use parser::integer;
 
@@ -53,7 +52,6 @@ impl Protocol {
 }
 
 /// About how much memory an argument takes besides its contents, on its way from the parser to the keyspace.
-#[doc(hidden)]
 pub const ARGUMENT_OVERHEAD_BYTES: usize = 128;
 
 /// Limits on the size of a client's commands.

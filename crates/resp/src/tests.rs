@@ -4,6 +4,8 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use smallvec::SmallVec;
+
 use super::*;
 use keyval_messages::client::Reply;
 
@@ -309,7 +311,7 @@ proptest! {
 }
 
 proptest! {
-    /// The in-place readers agree with the parser, under either set of limits.
+    /// The in-place reader agrees with the parser, under either set of limits.
     #[test]
     fn in_place_reading_agrees_with_the_parser(
         words in vec(vec(any::<u8>(), 0..20), 1..8),
@@ -326,15 +328,11 @@ proptest! {
             input[place] = byte;
         }
         if corruption.is_none() {
-            prop_assert_eq!(borrow_command(&input).map(|seen| seen.length), whole.filter(|_| words.len() <= 5));
+            prop_assert_eq!(borrow_arguments(&input, 5, &mut SmallVec::<[&[u8]; 5]>::new()), whole.filter(|_| words.len() <= 5));
         }
-        let name = String::from_utf8(words[0].to_vec()).unwrap_or_default();
         for input in [&input[..], &input[..cut.index(input.len())]] {
-            let short = borrow_command(input).map(|seen| (seen.arguments().to_vec(), seen.length));
-            let long = borrow_named_command(input, &name, 6).map(|(rest, length)| {
-                (std::iter::once(&words[0][..]).chain(rest).collect(), length)
-            });
-            for (seen, length) in short.into_iter().chain(long) {
+            let mut seen = SmallVec::<[&[u8]; 5]>::new();
+            if let Some(length) = borrow_arguments(input, 5, &mut seen) {
                 for limits in [Limits::UNAUTHENTICATED, Limits::CLIENT] {
                     let mut rest = BytesMut::from(input);
                     let read = Parser::new(limits).next(&mut rest);
@@ -345,31 +343,6 @@ proptest! {
                     prop_assert_eq!(rest.len(), input.len() - length);
                 }
             }
-        }
-    }
-}
-
-proptest! {
-    /// `borrow_fixed_command` accepts exactly the commands with that name and arity that `borrow_command` accepts.
-    #[test]
-    fn in_place_reading_by_name_agrees_with_the_general_form(
-        name in "[sS][eE][tT]|[a-zA-Z]{2,4}",
-        rest in vec(vec(any::<u8>(), 0..20), 1..4),
-        corruption in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
-        cut in any::<prop::sample::Index>(),
-    ) {
-        let words: Vec<Bytes> = std::iter::once(name.into_bytes()).chain(rest).map(Bytes::from).collect();
-        let mut input = encode_command(&words);
-        if let Some((place, byte)) = corruption {
-            let place = place.index(input.len());
-            input[place] = byte;
-        }
-        for input in [&input[..], &input[..cut.index(input.len())]] {
-            let any = borrow_command(input).and_then(|seen| match *seen.arguments() {
-                [name, key, value] if name.eq_ignore_ascii_case(b"set") => Some(([key, value], seen.length)),
-                _ => None,
-            });
-            prop_assert_eq!(borrow_fixed_command(input, b"set"), any);
         }
     }
 }

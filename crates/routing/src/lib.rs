@@ -6,11 +6,10 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use keyval_control::Machine;
+use keyval_types::Machine;
 
 pub mod coordinator;
 pub mod cuts;
-pub mod deprecated;
 pub mod large_transfers;
 #[cfg(feature = "actix")]
 mod mailbox;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use keyval_control::backups::{Plan, Schedule, TimeZone};
+use keyval_dictionary::backups::{Plan, Schedule, TimeZone};
 use keyval_types::Database;
 
 use super::text::{Text, clean};

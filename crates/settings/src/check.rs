@@ -9,7 +9,7 @@ use keyval_types::SLOTS;
 
 use super::replica_port::ReplicaListen;
 use super::text::Text;
-use super::{AllSettings, GroupSettings, ScriptSettings, SettingsError, address, keys};
+use super::{GroupSettings, ScriptSettings, Settings, SettingsError, address, keys};
 
 /// More workers than this in one process bring no benefit.
 pub(super) const MAX_WORKERS: usize = 256;
@@ -33,7 +33,7 @@ pub const MIN_MEMORY: usize = 4 << 20;
 type Verdict = Result<(), SettingsError>;
 
 /// Checks every rule. `explicit` lists the keys that some source has set.
-pub(super) fn check(settings: &AllSettings, explicit: &[&str]) -> Verdict {
+pub(super) fn check(settings: &Settings, explicit: &[&str]) -> Verdict {
     check_times(settings)?;
     check_node(settings, explicit)?;
     check_mesh(settings)?;
@@ -47,7 +47,7 @@ pub(super) fn check(settings: &AllSettings, explicit: &[&str]) -> Verdict {
     check_ports(settings)
 }
 
-fn check_tls(settings: &AllSettings) -> Verdict {
+fn check_tls(settings: &Settings) -> Verdict {
     let tls = &settings.tls;
     for (key, is_set) in [("tls.key", tls.key.is_some()), ("tls.ca", tls.ca.is_some())] {
         require(settings, !is_set || tls.cert.is_some(), &[key], || "TLS stays off unless tls.cert is set too".into())?;
@@ -57,7 +57,7 @@ fn check_tls(settings: &AllSettings) -> Verdict {
     })
 }
 
-fn check_times(settings: &AllSettings) -> Verdict {
+fn check_times(settings: &Settings) -> Verdict {
     let timeout = settings.times.failure_timeout;
     require(settings, (MIN_TIMEOUT..=MAX_TIMEOUT).contains(&timeout), &["failure_timeout"], || {
         "must be from 100ms to 60s: heartbeats are sent at a fifth of this interval, and three must fit into it even if one \
@@ -96,7 +96,7 @@ fn check_times(settings: &AllSettings) -> Verdict {
     })
 }
 
-fn check_node(settings: &AllSettings, explicit: &[&str]) -> Verdict {
+fn check_node(settings: &Settings, explicit: &[&str]) -> Verdict {
     let node = &settings.node;
     let witness = node.role == Role::Witness;
     require(
@@ -125,8 +125,8 @@ fn check_node(settings: &AllSettings, explicit: &[&str]) -> Verdict {
     })?;
     let spans = [
         ("node.grace", node.grace),
-        ("node.linger", settings.node_linger),
-        ("node.return_within", settings.node_return_within),
+        ("node.linger", settings.node.linger),
+        ("node.return_within", settings.node.return_within),
     ];
     for (key, span) in spans {
         require(settings, span <= Duration::from_secs(3600), &[key], || "must be at most 1h".into())?;
@@ -134,7 +134,7 @@ fn check_node(settings: &AllSettings, explicit: &[&str]) -> Verdict {
     Ok(())
 }
 
-fn check_mesh(settings: &AllSettings) -> Verdict {
+fn check_mesh(settings: &Settings) -> Verdict {
     let ranges = settings.mesh.ranges;
     require(settings, ranges.is_power_of_two() && (16..=SLOTS).contains(&ranges), &["mesh.ranges"], || {
         format!("must be a power of two from 16 to {SLOTS}")
@@ -159,14 +159,14 @@ fn check_mesh(settings: &AllSettings) -> Verdict {
     })
 }
 
-fn check_memory(settings: &AllSettings) -> Verdict {
+fn check_memory(settings: &Settings) -> Verdict {
     let max = settings.memory.max;
     require(settings, max == 0 || max >= MIN_MEMORY, &["memory.max"], || {
         "must be at least 4MiB, or 0 for no limit".into()
     })
 }
 
-fn check_clients(settings: &AllSettings) -> Verdict {
+fn check_clients(settings: &Settings) -> Verdict {
     let client = &settings.client;
     require(settings, client.park <= MAX_PARK, &["client.park"], || "must be at most 60s".into())?;
     require(settings, client.max_clients > 0, &["client.max_clients"], || "must be at least 1".into())?;
@@ -175,14 +175,14 @@ fn check_clients(settings: &AllSettings) -> Verdict {
     require(settings, client.output_limit >= 1 << 20, &["client.output_limit"], || "must be at least 1MiB".into())
 }
 
-fn check_groups(settings: &AllSettings) -> Verdict {
+fn check_groups(settings: &Settings) -> Verdict {
     let most = GroupSettings::MAX_LEARNED;
     require(settings, settings.groups.max_learned <= most, &["groups.max_learned"], || {
         format!("must be at most {most}")
     })
 }
 
-fn check_scripts(settings: &AllSettings) -> Verdict {
+fn check_scripts(settings: &Settings) -> Verdict {
     let scripts = settings.scripts;
     let is_measurable = scripts.time_limit.is_none_or(|limit| limit >= Duration::from_millis(1));
     require(settings, is_measurable, &["scripts.time_limit"], || "must be at least 1ms, or 0 for no limit".into())?;
@@ -191,12 +191,12 @@ fn check_scripts(settings: &AllSettings) -> Verdict {
     })
 }
 
-fn check_backup(settings: &AllSettings) -> Verdict {
+fn check_backup(settings: &Settings) -> Verdict {
     settings.backup.fault().map_or(Ok(()), |(key, why)| require(settings, false, &[key], || why))
 }
 
-fn check_alerts(settings: &AllSettings) -> Verdict {
-    let url = settings.alerts_webhook.0.to_ascii_lowercase();
+fn check_alerts(settings: &Settings) -> Verdict {
+    let url = settings.alerts.webhook.0.to_ascii_lowercase();
     let is_url =
         ["http://", "https://"].iter().any(|scheme| url.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty()));
     require(settings, url.is_empty() || is_url, &["alerts.webhook"], || "expected an http:// or https:// URL".into())
@@ -204,8 +204,8 @@ fn check_alerts(settings: &AllSettings) -> Verdict {
 
 const NOT_CONCRETE: &str = "must be one address that others can reach: host or host:port, and not 0.0.0.0";
 
-fn check_ports(settings: &AllSettings) -> Verdict {
-    require(settings, !settings.is_client_port_off || settings.client_socket.is_some(), &["client.listen"], || {
+fn check_ports(settings: &Settings) -> Verdict {
+    require(settings, !settings.client.is_off || settings.client.socket.is_some(), &["client.listen"], || {
         "needs client.socket, or no client could connect".into()
     })?;
     let mut doors: Vec<(&str, &str, SocketAddr, &str)> = vec![
@@ -215,17 +215,17 @@ fn check_ports(settings: &AllSettings) -> Verdict {
         ("peer.listen", "peer.announce", settings.peer.listen, &settings.peer.announce),
     ];
     // Settings that were valid before the replica port existed stay so. If its default port is taken, the node runs without it.
-    if let ReplicaListen::At(listen) = settings.cluster_replica_listen {
-        doors.push(("cluster.replica_listen", "cluster.replica_announce", listen, &settings.cluster_replica_announce));
+    if let ReplicaListen::At(listen) = settings.cluster.replica_listen {
+        doors.push(("cluster.replica_listen", "cluster.replica_announce", listen, &settings.cluster.replica_announce));
     }
-    let announce = &settings.cluster_replica_announce;
+    let announce = &settings.cluster.replica_announce;
     require(settings, announce.is_empty() || address::is_concrete(announce), &["cluster.replica_announce"], || {
         NOT_CONCRETE.into()
     })?;
     let mut taken: BTreeMap<u16, Vec<(&str, SocketAddr)>> = BTreeMap::new();
     let is_off = |key: &str| match key {
-        "client.listen" => settings.is_client_port_off,
-        "cluster.listen" => settings.is_cluster_port_off,
+        "client.listen" => settings.client.is_off,
+        "cluster.listen" => settings.cluster.is_off,
         _ => false,
     };
     for (listen_key, announce_key, listen, announce) in doors.into_iter().filter(|(key, ..)| !is_off(key)) {
@@ -256,7 +256,7 @@ fn is_name_letter(letter: char) -> bool {
     letter.is_alphanumeric() || matches!(letter, '.' | '_' | '-')
 }
 
-fn require(settings: &AllSettings, holds: bool, names: &[&str], why: impl FnOnce() -> String) -> Verdict {
+fn require(settings: &Settings, holds: bool, names: &[&str], why: impl FnOnce() -> String) -> Verdict {
     if holds {
         return Ok(());
     }

@@ -3,7 +3,7 @@
 use keyval_messages::ownership::Role;
 
 use crate::memory::{MIB, estimate_peak};
-use crate::{AllSettings, MIN_MEMORY, ScriptSettings, show_size};
+use crate::{MIN_MEMORY, ScriptSettings, Settings, show_size};
 
 const MAX: &str = "memory.max";
 const CLIENTS: &str = "client.memory_limit";
@@ -32,7 +32,7 @@ impl Container {
     }
 
     /// Sets the limits that are not among the `explicit` keys. No buffer gets more than it has outside a container.
-    pub(super) fn fit(mut self, settings: &mut AllSettings, explicit: &[&str]) {
+    pub(super) fn fit(mut self, settings: &mut Settings, explicit: &[&str]) {
         let has_keys = settings.node.role != Role::Witness;
         self.derived =
             DERIVED_KEYS.into_iter().filter(|key| !explicit.contains(key) && (has_keys || *key != MAX)).collect();
@@ -53,26 +53,18 @@ impl Container {
         settings.container = Some(self);
     }
 
-    pub(super) fn derives(&self, key: &str) -> bool {
-        self.derived.contains(&key)
-    }
-
-    pub(super) fn stop_deriving(&mut self, key: &str) {
-        self.derived.retain(|derived| *derived != key);
-    }
-
     /// The bytes that this node may take.
     fn share(&self) -> usize {
         self.limit / self.nodes
     }
 
-    fn fits(&self, settings: &AllSettings) -> bool {
+    fn fits(&self, settings: &Settings) -> bool {
         estimate_peak(settings).is_some_and(|peak| peak <= self.share())
     }
 
     /// The largest `memory.max` in whole MiB that fits with the other settings, or 0. It leaves at least a third of the node's share,
     /// because repairs copy ranges even to a full node.
-    fn room_for_keys(&self, settings: &AllSettings) -> usize {
+    fn room_for_keys(&self, settings: &Settings) -> usize {
         let mut trial = settings.clone();
         // Counting the processors reads files.
         trial.node.workers = Some(settings.workers());
@@ -107,10 +99,15 @@ pub struct MemoryWarning {
     pub advice: String,
 }
 
-impl AllSettings {
+impl Settings {
     /// The bytes of its container's memory limit that this node may take. None without such a limit.
     pub fn container_share(&self) -> Option<usize> {
         self.container.as_ref().map(Container::share)
+    }
+
+    /// Whether `memory.max` follows from the container although no source says "auto".
+    pub fn derives_memory_limit_unasked(&self) -> bool {
+        self.container.as_ref().is_some_and(|it| it.derived.contains(&MAX)) && !self.given.auto.contains(&MAX)
     }
 
     /// These settings after the container's limit has changed, or has ended.

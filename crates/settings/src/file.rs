@@ -3,7 +3,7 @@
 //! Values keep the text that the user wrote. TOML's own conversions would turn the zone `1.10` into `1.1`.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io;
 use std::path::Path;
 
 use config::{Map, Value, ValueKind};
@@ -38,8 +38,7 @@ pub(super) fn read(path: &Path) -> Result<Map<String, Value>, SettingsError> {
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let with_extension = path.with_added_extension("toml");
     let file = File::open(if !path.is_file() && with_extension.is_file() { &with_extension } else { path })?;
-    let mut bytes = Vec::new();
-    keyval_os::text::to_utf8(BufReader::new(file))?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    let bytes = keyval_os::text::read(file, MAX_FILE_BYTES + 1)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(io::Error::other("a settings file must be at most 1MiB"));
     }

@@ -2,14 +2,14 @@
 
 use keyval_messages::ownership::MeshSettings;
 
-use crate::{AllSettings, Settings};
+use crate::Settings;
 
 /// The keys that a file, the environment or a flag has set, even if to their default.
 #[derive(Clone, Debug, Default)]
 pub struct GivenKeys {
     /// The keys that have a value.
     pub(crate) values: Vec<&'static str>,
-    /// The keys that are "auto", which asks for a derived value also in a mesh whose default is a fixed one.
+    /// The keys that are "auto".
     pub(crate) auto: Vec<&'static str>,
 }
 
@@ -20,7 +20,7 @@ impl PartialEq for GivenKeys {
     }
 }
 
-impl AllSettings {
+impl Settings {
     /// The settings that this node was given and that its mesh overrides, each as key, local value and effective value.
     pub fn ignored_in(&self, mesh: &MeshSettings) -> Vec<(&'static str, String, String)> {
         let overridden = self.overridden_by_mesh(mesh);
@@ -39,8 +39,8 @@ mod tests {
     #[test]
     fn a_default_value_is_reported_as_ignored_only_if_it_was_given() {
         let mesh = MeshSettings { factor: 3, ..MeshSettings::default() };
-        assert!(AllSettings::default().ignored_in(&mesh).is_empty());
-        let mut given = AllSettings::default();
+        assert!(Settings::default().ignored_in(&mesh).is_empty());
+        let mut given = Settings::default();
         given.given.values.push("replication.factor");
         assert_eq!(given.ignored_in(&mesh), [("replication.factor", "2".to_owned(), "3".to_owned())]);
     }

@@ -3,7 +3,7 @@
 use super::log_level::LogLevel;
 use super::sentinel::ServiceNames;
 use super::text::{self, Bytes, Fraction, Text, TimeLimit};
-use super::{AllSettings, redis_conf};
+use super::{Settings, redis_conf};
 
 /// A setting key.
 pub struct Key {
@@ -16,9 +16,9 @@ pub struct Key {
     /// Whether it holds a list.
     pub list: bool,
     /// Parses a value and stores it in the settings. The error describes what was expected.
-    pub(super) read: fn(&mut AllSettings, &str) -> Result<(), String>,
+    pub(super) read: fn(&mut Settings, &str) -> Result<(), String>,
     /// The value as it could be written in a file.
-    pub(super) show: fn(&AllSettings) -> String,
+    pub(super) show: fn(&Settings) -> String,
 }
 
 /// Whether a setting applies to one node or to the whole mesh.
@@ -55,11 +55,11 @@ macro_rules! keys {
             },
         }),*];
     };
-    (@off $settings:ident client.listen) => { Some(&mut $settings.is_client_port_off) };
-    (@off $settings:ident cluster.listen) => { Some(&mut $settings.is_cluster_port_off) };
+    (@off $settings:ident client.listen) => { Some(&mut $settings.client.is_off) };
+    (@off $settings:ident cluster.listen) => { Some(&mut $settings.cluster.is_off) };
     (@off $settings:ident $($other:ident).+) => { None::<&mut bool> };
-    (@is_off $settings:ident client.listen) => { $settings.is_client_port_off };
-    (@is_off $settings:ident cluster.listen) => { $settings.is_cluster_port_off };
+    (@is_off $settings:ident client.listen) => { $settings.client.is_off };
+    (@is_off $settings:ident cluster.listen) => { $settings.cluster.is_off };
     (@is_off $settings:ident $($other:ident).+) => { false };
     (@read $default:expr, $text:ident) => { Text::read_with_default($text, &$default) };
     (@read $default:expr, $text:ident, $wrap:ident) => { $wrap::read($text).map($wrap::into) };
@@ -67,10 +67,10 @@ macro_rules! keys {
     (@show $value:expr, $wrap:ident) => { $wrap::from($value.clone()).show() };
     (@secret client.password) => { true };
     (@secret mesh.secret) => { true };
-    (@secret mesh_next_secret) => { true };
-    (@secret mesh_previous_secret) => { true };
+    (@secret mesh.next_secret) => { true };
+    (@secret mesh.previous_secret) => { true };
     (@secret archive.url) => { true };
-    (@secret alerts_webhook) => { true };
+    (@secret alerts.webhook) => { true };
     (@secret $($other:ident).+) => { false };
     (@list mesh.join) => { true };
     (@list backup.skip) => { true };
@@ -90,44 +90,43 @@ keys! {
     Node "node.host" node.host,
     Node "node.weight" node.weight,
     Node "node.workers" node.workers,
-    Node "node.activate_workers_at" node_activate_workers_at as Fraction,
+    Node "node.activate_workers_at" node.activate_workers_at as Fraction,
     Node "node.on_term" node.on_term,
     Node "node.grace" node.grace,
-    Node "node.linger" node_linger,
-    Node "node.return_within" node_return_within,
+    Node "node.linger" node.linger,
+    Node "node.return_within" node.return_within,
     Node "node.rejoin_after_drop" node.rejoin_after_drop,
     Node "node.drained_file" node.drained_file,
     Node "client.listen" client.listen,
     Node "client.announce" client.announce,
-    Node "client.socket" client_socket,
-    Node "client.socket_permissions" client_socket_permissions,
+    Node "client.socket" client.socket,
+    Node "client.socket_permissions" client.socket_permissions,
     Node "client.park" client.park,
     Node "client.password" client.password,
     Node "client.password_file" client.password_file,
     Node "client.protected" client.protected,
-    Node "client.extended_redis_compatibility" client_extended_redis_compatibility,
+    Node "client.extended_redis_compatibility" client.extended_redis_compatibility,
     Node "client.max_clients" client.max_clients,
     Node "client.output_limit" client.output_limit as Bytes,
     Node "client.query_limit" client.query_limit as Bytes,
     Node "client.memory_limit" client.memory_limit as Bytes,
     Node "client.idle_timeout" client.idle_timeout,
-    Node "client.multi_key" client_multi_key,
-    Node "client.ordering" client_ordering,
-    Node "client.discovery" client_discovery,
-    Node "client.list_scope" client_list_scope,
-    Node "client.info_scope" client_info_scope,
+    Node "client.ordering" client.ordering,
+    Node "client.discovery" client.discovery,
+    Node "client.list_scope" client.list_scope,
+    Node "client.info_scope" client.info_scope,
     Node "acl.file" acl.file,
     Node "acl.protect_monitoring" acl.protect_monitoring,
     Node "sentinel.names" sentinel.names as ServiceNames,
     Node "sentinel.open_discovery" sentinel.open_discovery,
     Node "cluster.listen" cluster.listen,
     Node "cluster.announce" cluster.announce,
-    Node "cluster.replica_listen" cluster_replica_listen,
-    Node "cluster.replica_announce" cluster_replica_announce,
-    Node "cluster.all_keyspace_events" cluster_all_keyspace_events,
+    Node "cluster.replica_listen" cluster.replica_listen,
+    Node "cluster.replica_announce" cluster.replica_announce,
+    Node "cluster.all_keyspace_events" cluster.all_keyspace_events,
     Node "console.listen" console.listen,
     Node "console.announce" console.announce,
-    Node "console.api" console_api,
+    Node "console.api" console.api,
     Node "peer.listen" peer.listen,
     Node "peer.announce" peer.announce,
     Node "tls.cert" tls.cert,
@@ -140,11 +139,11 @@ keys! {
     Node "mesh.found_needs_all" mesh.found_needs_all,
     Node "mesh.secret" mesh.secret,
     Node "mesh.secret_file" mesh.secret_file,
-    Node "mesh.next_secret" mesh_next_secret,
-    Node "mesh.next_secret_file" mesh_next_secret_file,
-    Node "mesh.previous_secret" mesh_previous_secret,
-    Node "mesh.previous_secret_file" mesh_previous_secret_file,
-    Node "mesh.secret_optional" mesh_secret_optional,
+    Node "mesh.next_secret" mesh.next_secret,
+    Node "mesh.next_secret_file" mesh.next_secret_file,
+    Node "mesh.previous_secret" mesh.previous_secret,
+    Node "mesh.previous_secret_file" mesh.previous_secret_file,
+    Node "mesh.secret_optional" mesh.secret_optional,
     Founding "mesh.ranges" mesh.ranges,
     Mesh "replication.factor" replication.factor,
     Mesh "replication.min_copies" replication.min_copies,
@@ -156,7 +155,7 @@ keys! {
     Mesh "databases.pin_zero" databases.pin_zero,
     Node "memory.max" memory.max as Bytes,
     Node "memory.policy" memory.policy,
-    Node "memory.compress" memory_compress,
+    Node "memory.compress" memory.compress,
     Node "groups.auto" groups.auto,
     Node "groups.max_learned" groups.max_learned,
     Node "groups.max_bytes" groups.max_bytes as Bytes,
@@ -178,11 +177,11 @@ keys! {
     Node "backup.continuous" backup.continuous,
     Node "backup.skip" backup.skip,
     Node "recovery.keep_flushed" recovery.keep_flushed,
-    Node "alerts.webhook" alerts_webhook,
-    Node "alerts.format" alerts_format,
+    Node "alerts.webhook" alerts.webhook,
+    Node "alerts.format" alerts.format,
     Node "placement.budget" placement.budget as Bytes,
-    Node "placement.follow_clients" placement_follow_clients.is_on,
-    Mesh "placement.spread" placement_spread,
+    Node "placement.follow_clients" placement.follow_clients,
+    Mesh "placement.spread" placement.spread,
     Mesh "election.voters" election.voters,
     Node "chaos.commander_max_beacons" chaos.commander_max_beacons,
     Node "commandlog.slower_than" commandlog.slower_than,
@@ -206,14 +205,14 @@ pub fn keys() -> &'static [Key] {
 /// Checks one value of a known key.
 pub fn check_value(name: &str, value: &str) -> Result<(), String> {
     let key = KEYS.iter().find(|key| key.name == name).expect("a key of the table");
-    (key.read)(&mut AllSettings::default(), value)
+    (key.read)(&mut Settings::default(), value)
 }
 
 /// A value of a mesh-wide setting in the lower case that a running mesh expects. An invalid value is left for the mesh to refuse.
 pub fn normalize(name: &str, value: &str) -> String {
-    let is_valid = KEYS.iter().any(|key| {
-        key.name == name && key.scope != Scope::Node && (key.read)(&mut AllSettings::default(), value).is_ok()
-    });
+    let is_valid = KEYS
+        .iter()
+        .any(|key| key.name == name && key.scope != Scope::Node && (key.read)(&mut Settings::default(), value).is_ok());
     if is_valid { text::clean(value).to_lowercase() } else { value.to_owned() }
 }
 
@@ -222,7 +221,7 @@ pub(super) fn near(name: &str) -> Option<&'static str> {
     let name = name.to_lowercase();
     let last = name.rsplit('.').next()?;
     let similar = || {
-        let (distance, key) = KEYS.iter().map(|key| (edit_distance(&name, key.name), key.name)).min()?;
+        let (distance, key) = KEYS.iter().map(|key| (strsim::levenshtein(&name, key.name), key.name)).min()?;
         (distance <= 1 + key.len() / 5).then_some(key)
     };
     let elsewhere = || {
@@ -233,19 +232,4 @@ pub(super) fn near(name: &str) -> Option<&'static str> {
         .or_else(similar)
         .or_else(elsewhere)
         .or_else(|| redis_conf::matching_setting(last))
-}
-
-/// The Levenshtein distance between two names.
-fn edit_distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (i, letter) in one.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, opposite) in other.iter().enumerate() {
-            let changed = diagonal + usize::from(letter != *opposite);
-            diagonal = row[j + 1];
-            row[j + 1] = changed.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[other.len()]
 }

@@ -3,21 +3,17 @@
 //! `config/default.toml` is the reference, and explains every key at its default. An unknown key, an invalid value or an inconsistent
 //! combination stops the node from starting, with one message that names the key and its source.
 //!
-//! [`AllSettings`] holds every setting, and says how to add one. `sections` has the released types. `load` merges what `file` and
+//! [`Settings`] holds every setting, and `sections` says how to add one. `load` merges what `file` and
 //! `environment` read, `keys` is the table of keys, `text` parses and formats values, `check` validates combinations, and `address`
 //! finds the address that a node announces. `memory` sizes the buffers, and `container` fits the limits into a cgroup's.
-//! `compatibility` has the defaults that depend on the mesh.
 //!
 //! Some settings are mesh-wide. The founding node's values are stored in the dictionary ([`Settings::mesh_settings`]), and those of a
 //! joining node are ignored.
 
 mod address;
-mod all;
 mod backup;
 mod check;
-mod compatibility;
 mod container;
-pub mod deprecated;
 mod environment;
 mod error;
 mod file;
@@ -26,6 +22,7 @@ mod keys;
 mod load;
 mod log_level;
 mod memory;
+mod park;
 mod protected;
 mod redis_conf;
 mod replica_port;
@@ -37,20 +34,16 @@ mod statistics;
 mod text;
 mod tls;
 mod units;
+mod values;
 
 use std::net::SocketAddr;
 
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, NodeId, Timing, Version};
 
-pub use all::{
-    AllSettings, GroupSettings, MultiKey, OnByDefault, Ordering, RecoverySettings, ReportScope, ScriptSettings,
-    WebhookFormat, WorkerThreshold,
-};
 pub use backup::{BackupSettings, Skipped};
 pub use check::MIN_MEMORY;
-pub use compatibility::park_for_failover;
 pub use container::{Container, MemoryWarning};
 pub use error::SettingsError;
 pub use given::GivenKeys;
@@ -59,11 +52,12 @@ pub use keys::{check_value, normalize};
 pub use keyval_client::{read_optional_secret, read_secret};
 pub use load::{Sources, load_with_log_format, load_with_warnings};
 pub use memory::Buffers;
+pub use park::park_for_failover;
 pub use protected::ProtectedMode;
 pub use sections::{
-    AclSettings, ArchiveMode, ArchiveSettings, ChaosSettings, ClientSettings, DatabaseSettings, ElectionSettings,
-    LogFormat, LogSettings, MembershipSettings, MemorySettings, NodeSettings, OnTerm, PlacementSettings, PortSettings,
-    ReplicationSettings, Secret, Settings, TimeSettings,
+    AclSettings, AlertSettings, ArchiveMode, ArchiveSettings, ChaosSettings, ClientSettings, ClusterSettings,
+    ConsoleSettings, DatabaseSettings, ElectionSettings, LogFormat, LogSettings, MembershipSettings, MemorySettings,
+    NodeSettings, OnTerm, PeerSettings, PlacementSettings, ReplicationSettings, Secret, Settings, TimeSettings,
 };
 pub use sentinel::{Discovery, SentinelSettings};
 pub use socket::SocketPermissions;
@@ -71,17 +65,20 @@ pub use statistics::{CommandLogSettings, LatencySettings, statistics};
 pub use text::show_size;
 pub use tls::{TlsMode, TlsSettings, tls_files};
 pub use units::parse_size;
+pub use values::{
+    GroupSettings, Ordering, RecoverySettings, ReportScope, ScriptSettings, WebhookFormat, WorkerThreshold,
+};
 
 /// The prefix of environment variables: `KEYVAL__NODE__NAME` sets `node.name`.
 pub const PREFIX: &str = "KEYVAL";
 
 impl Settings {
-    /// Reads all sources and validates the result. A key that has no field here is validated too, and its value is dropped.
+    /// Reads all sources and validates the result.
     ///
     /// # Errors
     /// When a source cannot be read, a key is unknown, or a value is invalid or inconsistent with others.
     pub fn load(sources: &Sources) -> Result<Self, SettingsError> {
-        load_with_warnings(sources, &mut Vec::new()).map(|all| all.released)
+        load_with_warnings(sources, &mut Vec::new())
     }
 
     /// The mesh-wide settings that apply if this node founds a mesh.
@@ -106,7 +103,7 @@ impl Settings {
 
     /// The inverse of [`Settings::mesh_settings`]: lists a mesh's settings as keys and values.
     pub fn mesh_entries(settings: &MeshSettings) -> Vec<(&'static str, String)> {
-        let mut all = AllSettings::default();
+        let mut all = Settings::default();
         all.mesh.ranges = settings.ranges;
         all.times = TimeSettings {
             failure_timeout: settings.timing.failure_timeout,
@@ -125,7 +122,7 @@ impl Settings {
         all.archive.wait_for_members = settings.wait_for_members;
         all.databases.pin_zero = settings.pin_zero;
         all.election.voters = settings.voters;
-        // `placement.spread` came after `MeshSettings` was released, so the dictionary stores it apart.
+        // The dictionary stores `placement.spread` apart.
         let shared = keys().iter().filter(|key| key.scope != Scope::Node && key.name != Spread::KEY);
         shared.map(|key| (key.name, (key.show)(&all))).collect()
     }
@@ -196,9 +193,16 @@ impl Settings {
         self.node.workers.unwrap_or_else(others).min(check::MAX_WORKERS)
     }
 
-    /// Every key with its value, as it could be written in a file; secrets are hidden. A key that has no field here has its default.
+    /// Every key with its value, as it could be written in a file; secrets are hidden.
     pub fn entries(&self) -> Vec<(&'static str, String)> {
-        AllSettings::from(self.clone()).entries()
+        let shown = |key: &Key| if key.secret { "(hidden)".to_owned() } else { (key.show)(self) };
+        keys().iter().map(|key| (key.name, shown(key))).collect()
+    }
+
+    /// Replaces one setting with the value that an operator has set for all nodes.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let key = keys().iter().find(|key| key.name == name).ok_or("there is no such setting")?;
+        (key.read)(self, value)
     }
 }
 

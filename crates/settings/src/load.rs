@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
 
-use crate::compatibility::PARK;
 use crate::container::DERIVED_KEYS;
-use crate::{AllSettings, Container, LogFormat, SettingsError, check, environment, file, keys, secret_files, text};
+use crate::park::PARK;
+use crate::{Container, LogFormat, Settings, SettingsError, check, environment, file, keys, secret_files, text};
 
 /// The sources to load settings from.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +25,7 @@ const CLIENT_CERTIFICATE_WARNING: &str = "tls.require_client_cert is set without
     client.password if there is one; set mesh.secret (docs/security.md)";
 
 /// Reads all sources and validates the result. Also reports input that is valid but probably not what the user meant.
-pub fn load_with_warnings(sources: &Sources, warnings: &mut Vec<String>) -> Result<AllSettings, SettingsError> {
+pub fn load_with_warnings(sources: &Sources, warnings: &mut Vec<String>) -> Result<Settings, SettingsError> {
     from_written(collect(sources, warnings)?, None, warnings)
 }
 
@@ -35,7 +35,7 @@ pub fn load_with_log_format(
     sources: &Sources,
     container: Option<Container>,
     warnings: &mut Vec<String>,
-) -> (Result<AllSettings, SettingsError>, Option<LogFormat>) {
+) -> (Result<Settings, SettingsError>, Option<LogFormat>) {
     let written = collect(sources, warnings);
     let format = match &written {
         Ok(written) => log_format(written),
@@ -51,10 +51,16 @@ fn from_written(
     written: Vec<(String, Written)>,
     container: Option<Container>,
     warnings: &mut Vec<String>,
-) -> Result<AllSettings, SettingsError> {
-    let mut settings = AllSettings::default();
+) -> Result<Settings, SettingsError> {
+    let mut settings = Settings::default();
     let mut said = Vec::new();
     for (name, text) in written {
+        if name == RETIRED_KEY {
+            if !text::clean(&text.written).eq_ignore_ascii_case("atomic") {
+                warnings.push(format!("{name} ({}) is ignored: every command on several keys is atomic", text.origin));
+            }
+            continue;
+        }
         let key = keys().iter().find(|key| key.name == name).ok_or_else(|| SettingsError::UnknownKey {
             near: keys::near(&name),
             key: name.clone(),
@@ -95,6 +101,9 @@ fn from_written(
     settings.given.values = said;
     Ok(settings)
 }
+
+/// The files of earlier releases may have this key.
+const RETIRED_KEY: &str = "client.multi_key";
 
 /// A value as the user wrote it, with its source.
 struct Written {
@@ -142,7 +151,7 @@ fn collect(sources: &Sources, warnings: &mut Vec<String>) -> Result<Vec<(String,
 fn log_format(written: &[(String, Written)]) -> Option<LogFormat> {
     let key = keys().iter().find(|key| key.name == "log.format")?;
     let (_, text) = written.iter().find(|(name, _)| name == key.name)?;
-    let mut settings = AllSettings::default();
+    let mut settings = Settings::default();
     (key.read)(&mut settings, &text.written).ok().map(|()| settings.log.format)
 }
 

@@ -2,7 +2,7 @@
 
 use keyval_messages::ownership::Role;
 
-use crate::{AllSettings, ArchiveMode, Settings};
+use crate::{ArchiveMode, Settings};
 
 pub(super) const MIB: usize = 1 << 20;
 
@@ -48,7 +48,7 @@ impl Buffers {
 /// Estimates the resident memory, in bytes, of a node that is full and busy. None if nothing limits its keys.
 ///
 /// Clients, scripts and a slow peer fill their buffers rarely and for different reasons, so only the largest of the three counts.
-pub(super) fn estimate_peak(settings: &AllSettings) -> Option<usize> {
+pub(super) fn estimate_peak(settings: &Settings) -> Option<usize> {
     let (workers, buffers) = (settings.workers(), Buffers::of(settings));
     let process = PROCESS_BYTES + WORKER_BYTES * workers;
     // A script has the limit once for Lua, and once more for its writes or its reply.

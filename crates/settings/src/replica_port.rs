@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use keyval_messages::ownership::Role;
 
 use crate::text::{Text, is_same_name};
-use crate::{AllSettings, address};
+use crate::{Settings, address};
 
 /// How far the replica port lies above the cluster port by default.
 const PORT_OFFSET: u16 = 2_000;
@@ -44,13 +44,13 @@ impl Text for ReplicaListen {
     }
 }
 
-impl AllSettings {
+impl Settings {
     /// The address on which the replica port listens. None if the node has no such port.
     pub fn replica_listen_address(&self) -> Option<SocketAddr> {
-        if self.is_cluster_port_off || self.node.role != Role::Drone {
+        if self.cluster.is_off || self.node.role != Role::Drone {
             return None;
         }
-        match self.cluster_replica_listen {
+        match self.cluster.replica_listen {
             ReplicaListen::Auto => {
                 let port = self.cluster.listen.port().checked_add(PORT_OFFSET)?;
                 Some(SocketAddr::new(self.cluster.listen.ip(), port))
@@ -63,11 +63,11 @@ impl AllSettings {
     /// The address at which clients reach the replica port, given the one that the cluster port announces.
     pub fn replica_address(&self, cluster_address: &str) -> Option<String> {
         let listen = self.replica_listen_address()?;
-        if !self.cluster_replica_announce.is_empty() {
-            return Some(address::announced(listen, &self.cluster_replica_announce, &[], false));
+        if !self.cluster.replica_announce.is_empty() {
+            return Some(address::announced(listen, &self.cluster.replica_announce, &[], false));
         }
         let (host, cluster_port) = cluster_address.rsplit_once(':')?;
-        let port = match self.cluster_replica_listen {
+        let port = match self.cluster.replica_listen {
             // A port mapping is expected to shift both ports alike.
             ReplicaListen::Auto => cluster_port.parse::<u16>().ok()?.checked_add(PORT_OFFSET)?,
             _ => listen.port(),
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     fn addresses(listen: &str, announce: &str) -> Option<(String, String)> {
-        let mut settings = AllSettings::default();
+        let mut settings = Settings::default();
         settings.set("cluster.replica_listen", listen).unwrap();
         settings.set("cluster.replica_announce", announce).unwrap();
         Some((settings.replica_listen_address()?.to_string(), settings.replica_address("[::1]:7235")?))

@@ -4,17 +4,17 @@ use std::path::Path;
 
 use keyval_client::{read_optional_secret, read_secret};
 
-use super::{AllSettings, Secret, Settings, SettingsError};
+use super::{Secret, Settings, SettingsError};
 
-pub(super) fn read(settings: &mut AllSettings) -> Result<(), SettingsError> {
-    let Settings { client, mesh, archive, .. } = &mut settings.released;
+pub(super) fn read(settings: &mut Settings) -> Result<(), SettingsError> {
+    let Settings { client, mesh, archive, .. } = settings;
     fill("client.password", &mut client.password, client.password_file.as_deref(), read_secret)?;
     fill("mesh.secret", &mut mesh.secret, mesh.secret_file.as_deref(), read_secret)?;
     fill("archive.url", &mut archive.url, archive.url_file.as_deref(), read_secret)?;
     archive.url.0 = archive.url.0.trim().to_owned();
-    let (next, previous) = (settings.mesh_next_secret_file.as_deref(), settings.mesh_previous_secret_file.as_deref());
-    fill("mesh.next_secret", &mut settings.mesh_next_secret, next, read_optional_secret)?;
-    fill("mesh.previous_secret", &mut settings.mesh_previous_secret, previous, read_optional_secret)
+    let (next, previous) = (settings.mesh.next_secret_file.as_deref(), settings.mesh.previous_secret_file.as_deref());
+    fill("mesh.next_secret", &mut settings.mesh.next_secret, next, read_optional_secret)?;
+    fill("mesh.previous_secret", &mut settings.mesh.previous_secret, previous, read_optional_secret)
 }
 
 fn fill(

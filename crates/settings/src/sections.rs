@@ -1,18 +1,26 @@
-//! The settings of release 0.2.0, with their defaults. These types are exported with public fields, so they gain none: a new setting
-//! goes into [`AllSettings`](crate::AllSettings).
+//! The sections of a node's settings, with their defaults.
+//!
+//! A new setting needs a field and a default here, a line in the table of `keys`, and a paragraph in config/default.toml. Its bounds go
+//! into `check`.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use keyval_dictionary::spread::Spread;
 use keyval_messages::ownership::{GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
 use keyval_messages::statistics::Config as Statistics;
-use keyval_types::{Eviction, Timing};
+use keyval_types::{CompressionMode, Eviction, Timing};
 
-use crate::{CommandLogSettings, LatencySettings, SentinelSettings, TlsSettings};
+use crate::replica_port::ReplicaListen;
+use crate::{
+    BackupSettings, CommandLogSettings, Container, Discovery, GivenKeys, GroupSettings, LatencySettings, Ordering,
+    RecoverySettings, ReportScope, ScriptSettings, SentinelSettings, SocketPermissions, TlsSettings, WebhookFormat,
+    WorkerThreshold,
+};
 
-/// The startup settings of a node that release 0.2.0 has. See config/default.toml.
+/// The settings of a node. See config/default.toml.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
 pub struct Settings {
@@ -20,11 +28,9 @@ pub struct Settings {
     pub client: ClientSettings,
     pub acl: AclSettings,
     pub sentinel: SentinelSettings,
-    pub cluster: PortSettings,
-    pub console: PortSettings,
-    /// `console.api`.
-    pub console_api: bool,
-    pub peer: PortSettings,
+    pub cluster: ClusterSettings,
+    pub console: ConsoleSettings,
+    pub peer: PeerSettings,
     pub tls: TlsSettings,
     pub mesh: MembershipSettings,
     pub times: TimeSettings,
@@ -38,6 +44,15 @@ pub struct Settings {
     pub commandlog: CommandLogSettings,
     pub latency: LatencySettings,
     pub log: LogSettings,
+    pub groups: GroupSettings,
+    pub scripts: ScriptSettings,
+    pub backup: BackupSettings,
+    pub recovery: RecoverySettings,
+    pub alerts: AlertSettings,
+    /// The memory limit that the settings were fitted into, if there is one. It is no setting.
+    pub container: Option<Container>,
+    /// The keys that were set explicitly. It is no setting.
+    pub given: GivenKeys,
 }
 
 /// `[node]`: this node's identity and resources.
@@ -57,6 +72,10 @@ pub struct NodeSettings {
     pub workers: Option<usize>,
     pub on_term: OnTerm,
     pub grace: Duration,
+    pub activate_workers_at: WorkerThreshold,
+    pub linger: Duration,
+    /// Zero: a stop is always taken for a restart.
+    pub return_within: Duration,
     pub rejoin_after_drop: bool,
     pub drained_file: Option<PathBuf>,
 }
@@ -81,6 +100,15 @@ pub struct ClientSettings {
     pub memory_limit: usize,
     /// None: never.
     pub idle_timeout: Option<Duration>,
+    /// `client.listen` is "off". That address is then unused.
+    pub is_off: bool,
+    pub socket: Option<PathBuf>,
+    pub socket_permissions: SocketPermissions,
+    pub extended_redis_compatibility: bool,
+    pub ordering: Ordering,
+    pub discovery: Discovery,
+    pub list_scope: ReportScope,
+    pub info_scope: ReportScope,
 }
 
 /// `[acl]`: users.
@@ -92,10 +120,40 @@ pub struct AclSettings {
     pub protect_monitoring: bool,
 }
 
-/// `[cluster]`, `[console]`, `[peer]`: the listening and announced addresses of a port.
+/// `[cluster]`: the cluster port and the replica port.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
-pub struct PortSettings {
+pub struct ClusterSettings {
+    pub listen: SocketAddr,
+    pub announce: String,
+    /// `cluster.listen` is "off". That address is then unused.
+    pub is_off: bool,
+    pub replica_listen: ReplicaListen,
+    pub replica_announce: String,
+    pub all_keyspace_events: bool,
+}
+
+/// `[console]`.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct ConsoleSettings {
+    pub listen: SocketAddr,
+    pub announce: String,
+    pub api: bool,
+}
+
+/// `[alerts]`.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct AlertSettings {
+    pub webhook: Secret,
+    pub format: WebhookFormat,
+}
+
+/// `[peer]`.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct PeerSettings {
     pub listen: SocketAddr,
     /// Empty: found by [`Settings::addresses`].
     pub announce: String,
@@ -111,6 +169,11 @@ pub struct MembershipSettings {
     pub found_needs_all: bool,
     pub secret: Secret,
     pub secret_file: Option<PathBuf>,
+    pub next_secret: Secret,
+    pub next_secret_file: Option<PathBuf>,
+    pub previous_secret: Secret,
+    pub previous_secret_file: Option<PathBuf>,
+    pub secret_optional: bool,
     pub ranges: u16,
 }
 
@@ -151,6 +214,7 @@ pub struct MemorySettings {
     /// In bytes; 0: no bound.
     pub max: usize,
     pub policy: Eviction,
+    pub compress: CompressionMode,
 }
 
 /// `[archive]`.
@@ -170,6 +234,10 @@ pub struct ArchiveSettings {
 pub struct PlacementSettings {
     /// In bytes a second.
     pub budget: usize,
+    /// Only the commander's value counts.
+    pub follow_clients: bool,
+    /// Only the value of the node that founds the mesh counts.
+    pub spread: Spread,
 }
 
 /// `[election]`.
@@ -250,17 +318,22 @@ impl fmt::Debug for Secret {
 impl Default for Settings {
     fn default() -> Self {
         let statistics = Statistics::default();
-        let listen_on = |port| PortSettings { listen: on_all(port), announce: String::new() };
         Self {
             node: NodeSettings::default(),
             client: ClientSettings::default(),
             acl: AclSettings::default(),
             sentinel: SentinelSettings::default(),
-            cluster: listen_on(7234),
-            console: listen_on(8234),
-            console_api: true,
+            cluster: ClusterSettings {
+                listen: on_all(7234),
+                announce: String::new(),
+                is_off: false,
+                replica_listen: ReplicaListen::default(),
+                replica_announce: String::new(),
+                all_keyspace_events: false,
+            },
+            console: ConsoleSettings { listen: on_all(8234), announce: String::new(), api: true },
             // Without a secret the peer port is open to anyone, so it does not appear on a host's public IPv6 address unasked.
-            peer: PortSettings { listen: (Ipv4Addr::UNSPECIFIED, 16234).into(), announce: String::new() },
+            peer: PeerSettings { listen: (Ipv4Addr::UNSPECIFIED, 16234).into(), announce: String::new() },
             tls: TlsSettings::default(),
             mesh: MembershipSettings::default(),
             times: TimeSettings::default(),
@@ -268,12 +341,19 @@ impl Default for Settings {
             databases: DatabaseSettings::default(),
             memory: MemorySettings::default(),
             archive: ArchiveSettings::default(),
-            placement: PlacementSettings { budget: 8 << 20 },
+            placement: PlacementSettings { budget: 8 << 20, follow_clients: true, spread: Spread::default() },
             election: ElectionSettings::default(),
             chaos: ChaosSettings::default(),
             commandlog: (&statistics).into(),
             latency: (&statistics).into(),
             log: LogSettings::default(),
+            groups: GroupSettings::default(),
+            scripts: ScriptSettings::default(),
+            backup: BackupSettings::default(),
+            recovery: RecoverySettings::default(),
+            alerts: AlertSettings::default(),
+            container: None,
+            given: GivenKeys::default(),
         }
     }
 }
@@ -291,6 +371,9 @@ impl Default for NodeSettings {
             workers: None,
             on_term: OnTerm::Restart,
             grace: Duration::from_secs(8),
+            activate_workers_at: WorkerThreshold::default(),
+            linger: Duration::ZERO,
+            return_within: Duration::ZERO,
             rejoin_after_drop: false,
             drained_file: None,
         }
@@ -311,6 +394,14 @@ impl Default for ClientSettings {
             query_limit: 1 << 30,
             memory_limit: 2 << 30,
             idle_timeout: None,
+            is_off: false,
+            socket: None,
+            socket_permissions: SocketPermissions::default(),
+            extended_redis_compatibility: false,
+            ordering: Ordering::default(),
+            discovery: Discovery::default(),
+            list_scope: ReportScope::default(),
+            info_scope: ReportScope::default(),
         }
     }
 }
@@ -323,6 +414,11 @@ impl Default for MembershipSettings {
             found_needs_all: false,
             secret: Secret::default(),
             secret_file: None,
+            next_secret: Secret::default(),
+            next_secret_file: None,
+            previous_secret: Secret::default(),
+            previous_secret_file: None,
+            secret_optional: false,
             ranges: MeshSettings::default().ranges,
         }
     }

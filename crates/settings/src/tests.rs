@@ -22,14 +22,14 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-fn load(text: &str, environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<AllSettings, SettingsError> {
+fn load(text: &str, environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
     let file = file(text);
     let sources =
         Sources { file: Some(file.path().to_owned()), environment: Some(pairs(environment)), flags: pairs(flags) };
     load_with_warnings(&sources, &mut Vec::new())
 }
 
-fn with(flags: &[(&str, &str)]) -> Result<AllSettings, SettingsError> {
+fn with(flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
     load_with_warnings(
         &Sources { environment: Some(Vec::new()), flags: pairs(flags), ..Sources::default() },
         &mut Vec::new(),
@@ -48,8 +48,8 @@ fn error_message(flags: &[(&str, &str)]) -> String {
 
 #[test]
 fn default_toml_matches_the_built_in_defaults() {
-    assert_eq!(load(DEFAULTS, &[], &[]), Ok(AllSettings::default()));
-    assert_eq!(load("", &[], &[]), Ok(AllSettings::default()));
+    assert_eq!(load(DEFAULTS, &[], &[]), Ok(Settings::default()));
+    assert_eq!(load("", &[], &[]), Ok(Settings::default()));
 }
 
 #[test]
@@ -72,9 +72,9 @@ fn default_toml_explains_every_key() {
 
 #[test]
 fn shown_values_can_be_parsed_again() {
-    let settings = AllSettings::default();
+    let settings = Settings::default();
     for key in keys() {
-        let mut again = AllSettings::default();
+        let mut again = Settings::default();
         (key.read)(&mut again, &(key.show)(&settings)).unwrap_or_else(|why| panic!("{}: {why}", key.name));
         assert_eq!(again, settings, "{}", key.name);
     }
@@ -84,7 +84,7 @@ fn shown_values_can_be_parsed_again() {
 fn socket_permissions_are_octal_digits() {
     for text in ["660", "'660'", "'0660'"] {
         let settings = load(&format!("[client]\nsocket_permissions = {text}"), &[], &[]).unwrap();
-        assert_eq!(settings.client_socket_permissions, SocketPermissions(0o660));
+        assert_eq!(settings.client.socket_permissions, SocketPermissions(0o660));
     }
     for text in ["0o660", "0o777", "1777", "'rw'", "0"] {
         assert!(load(&format!("[client]\nsocket_permissions = {text}"), &[], &[]).is_err(), "{text}");
@@ -230,7 +230,7 @@ fn a_witness_has_weight_zero() {
 
 #[test]
 fn an_unresponsive_replica_is_given_up_only_at_replication_factor_1() {
-    let settings = AllSettings::default().mesh_settings();
+    let settings = Settings::default().mesh_settings();
     assert_eq!((settings.factor, settings.give_up_after()), (2, None));
     let alone = with(&[("replication.factor", "1")]).unwrap();
     assert_eq!(alone.mesh_settings().give_up_after(), Some(alone.timing().sole_lease()));
@@ -245,18 +245,16 @@ fn mesh_settings_are_reported_as_they_were_set() {
     assert!(told.contains(&("replication.factor", "3".into())) && !told.iter().any(|(key, _)| *key == "node.name"));
     // A joining node is warned only about differing values that it has set explicitly.
     let later = with(&[("replication.factor", "2"), ("replication.min_copies", "2")]).unwrap();
-    let usual = AllSettings::default();
+    let usual = Settings::default();
     let overruled = later.overridden_by_mesh(&founder.mesh_settings());
     assert_eq!(overruled, [("replication.min_copies", "2".to_owned(), usual.replication.min_copies.to_string())]);
     assert_eq!(usual.overridden_by_mesh(&founder.mesh_settings()), []);
 }
 
 #[test]
-fn settings_outside_the_released_types_come_from_every_source() {
-    let environment = [("KEYVAL__CLIENT__MULTI_KEY", "split")];
-    let settings = load("[scripts]\ntime_limit = 0", &environment, &[("scripts.memory_limit", "1GiB")]).unwrap();
+fn the_limits_of_scripts_come_from_every_source() {
+    let settings = load("[scripts]\ntime_limit = 0", &[], &[("scripts.memory_limit", "1GiB")]).unwrap();
     assert_eq!(settings.scripts, ScriptSettings { time_limit: None, memory_limit: 1 << 30 });
-    assert_eq!((settings.client_multi_key, &settings.released), (MultiKey::Split, &Settings::default()));
     assert!(settings.entries().contains(&("scripts.time_limit", "0s".into())));
     for none in ["0s", "never"] {
         assert_eq!(with(&[("scripts.time_limit", none)]).unwrap().scripts.time_limit, None);
@@ -265,9 +263,32 @@ fn settings_outside_the_released_types_come_from_every_source() {
 
 #[test]
 fn the_order_of_pipelines_is_causal_unless_another_is_named() {
-    assert_eq!(AllSettings::default().client_ordering, Ordering::Causal);
+    assert_eq!(Settings::default().client.ordering, Ordering::Causal);
     for (name, ordering) in [("causal", Ordering::Causal), ("strict", Ordering::Strict), ("slot", Ordering::Slot)] {
-        assert_eq!(with(&[("client.ordering", name)]).unwrap().client_ordering, ordering);
+        assert_eq!(with(&[("client.ordering", name)]).unwrap().client.ordering, ordering);
     }
     assert!(with(&[("client.ordering", "random")]).is_err());
+}
+
+/// The fixtures are the files `config/default.toml` of the releases, without their comments.
+#[test]
+fn the_settings_file_of_every_release_loads() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/settings");
+    let paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(paths.len() >= 7);
+    for path in paths {
+        let sources = Sources { file: Some(path.clone()), environment: Some(Vec::new()), flags: Vec::new() };
+        let mut warnings = Vec::new();
+        let settings = load_with_warnings(&sources, &mut warnings).unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!((settings.times, warnings), (Settings::default().times, Vec::new()), "{path:?}");
+    }
+}
+
+#[test]
+fn a_retired_value_is_ignored_with_a_warning() {
+    let flags = pairs(&[("client.multi_key", "split")]);
+    let mut warnings = Vec::new();
+    let settings = load_with_warnings(&Sources { file: None, environment: Some(Vec::new()), flags }, &mut warnings);
+    assert_eq!(settings.unwrap(), Settings::default());
+    assert!(warnings[0].contains("client.multi_key") && warnings[0].contains("is ignored"), "{warnings:?}");
 }

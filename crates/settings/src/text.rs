@@ -4,13 +4,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
-use keyval_types::{CompressionMode, Eviction};
+use keyval_types::{CompressionMode, Eviction, time_text};
 
 use super::{
-    ArchiveMode, Discovery, LogFormat, MultiKey, OnTerm, Ordering, ProtectedMode, ReportScope, Secret, TlsMode,
-    WebhookFormat, WorkerThreshold, units,
+    ArchiveMode, Discovery, LogFormat, OnTerm, Ordering, ProtectedMode, ReportScope, Secret, TlsMode, WebhookFormat,
+    WorkerThreshold, units,
 };
 
 /// The default port for addresses in `mesh.join`.
@@ -158,7 +158,7 @@ impl Text for Duration {
     }
 
     fn show(&self) -> String {
-        humantime::format_duration(*self).to_string()
+        time_text::format_duration(*self)
     }
 }
 
@@ -251,7 +251,6 @@ words!(TlsMode: "required" => Self::Required, "optional" => Self::Optional);
 words!(WebhookFormat: "keyval" => Self::Keyval, "slack" => Self::Slack, "alertmanager" => Self::Alertmanager);
 words!(ReportScope: "mesh" => Self::Mesh, "node" => Self::Node);
 words!(Spread: "always" => Self::Always, "never" => Self::Never, "auto" => Self::Auto);
-words!(MultiKey: "atomic" => Self::Atomic, "split" => Self::Split);
 words!(Ordering: "causal" => Self::Causal, "strict" => Self::Strict, "slot" => Self::Slot);
 words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain, "json" => Self::Json);
 

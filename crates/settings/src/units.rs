@@ -1,5 +1,7 @@
 //! Durations and sizes, as people and other programs spell them.
 
+use keyval_types::time_text;
+
 use std::time::Duration;
 
 /// Parses a duration like `1.5s` or `1h 30min`. Units ignore case, except that `M` is refused.
@@ -8,17 +10,7 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
         let (minutes, months) = (text.replace('M', "m"), text.replace('M', "month"));
         return Err(format!("the unit M is ambiguous: write \"{minutes}\" for minutes or \"{months}\" for months"));
     }
-    let text = text.to_lowercase();
-    let duration = humantime::parse_duration(&text).ok().or_else(|| parse_fraction(&text));
-    duration.ok_or_else(|| "expected a duration with a unit, as in \"500ms\", \"1.5s\" or \"15min\"".into())
-}
-
-/// Fractions and unit names that humantime does not accept, as in `.5s` or `500 milliseconds`.
-fn parse_fraction(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at(text.find(|letter: char| letter.is_ascii_alphabetic())?);
-    let unit = if unit.starts_with("millisec") { "ms" } else { unit };
-    let one = humantime::parse_duration(&format!("1{unit}")).ok()?;
-    Duration::try_from_secs_f64(number.trim().parse::<f64>().ok()? * one.as_secs_f64()).ok()
+    Ok(time_text::parse_duration(&text.to_lowercase())?)
 }
 
 /// Parses a size in bytes as Redis and Kubernetes write it: `1g` and `1G` are 1000³; `1gb`, `1Gi` and `1GiB` are 1024³.

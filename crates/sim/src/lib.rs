@@ -13,7 +13,6 @@ pub mod archive;
 pub mod checker;
 pub mod client;
 pub mod clock;
-mod deprecated;
 pub mod disk;
 pub mod network;
 pub mod node;

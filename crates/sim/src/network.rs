@@ -31,8 +31,6 @@ pub use types::{
     between,
 };
 
-pub use crate::deprecated::network::*;
-
 /// The most frames that may be in flight on a connection, or queued while it is being dialled. Further frames are dropped, and if
 /// such a frame must arrive in order, the connection is reset.
 pub const MAX_FRAMES: usize = 4096;

@@ -16,19 +16,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-use keyval_control::election::{Election, Published};
-use keyval_control::heartbeat::{Adoption, Heartbeat};
-use keyval_control::history::History;
+use keyval_control::election::Election;
+use keyval_control::heartbeat::Heartbeat;
 use keyval_control::joining::Joining;
 use keyval_control::ownership::Ownership;
 use keyval_control::{election, heartbeat, joining, ownership};
+use keyval_dictionary::Adoption;
+use keyval_dictionary::Published;
+use keyval_dictionary::history::History;
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_faults::sites;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::batch::BatchMessage;
+use keyval_messages::batch::BatchReplies;
 use keyval_messages::cross_range::Overdue as Leftover;
 use keyval_messages::election::Recovered;
-use keyval_messages::forwarding::BatchReplies;
 use keyval_messages::node::Forecast;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
@@ -37,7 +39,7 @@ use keyval_messages::request::RelayMessage;
 use keyval_store::coordinator::{self, Coordinator};
 use keyval_store::router::raw::RawInput;
 use keyval_store::search::with_tiny_cells;
-use keyval_store::store::{Limits, Progress, Store};
+use keyval_store::store::{Limits, Store};
 use keyval_store::{Machine, router, store};
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
@@ -47,8 +49,6 @@ pub(crate) use interface::{NodeInput, Output};
 pub(crate) use session::{Connection, MUST_BLOCK};
 use upkeep::Upkeep;
 use worker::{Worker, WorkerInput};
-
-pub use crate::deprecated::node::*;
 
 /// The longest wait of a node that keeps failing, in failure timeouts. It is shorter than in
 /// production, so that every run need not idle for ten minutes before it is balanced.
@@ -72,8 +72,6 @@ pub(crate) struct RouteCounts {
     pub forwarded: u64,
     /// Batches of requests from sessions to routers.
     pub routed: u64,
-    /// Forwarded writes that the client's node has answered from its own replica.
-    pub from_tails: u64,
 }
 
 impl RouteCounts {
@@ -84,11 +82,8 @@ impl RouteCounts {
             "pipeline_bundles_to_workers",
             "pipeline_bundles_to_nodes",
             "pipeline_batches_to_routers",
-            "pipeline_replies_from_tails",
         ];
-        for (name, count) in
-            names.into_iter().zip([self.direct, self.bundled, self.forwarded, self.routed, self.from_tails])
-        {
+        for (name, count) in names.into_iter().zip([self.direct, self.bundled, self.forwarded, self.routed]) {
             *counts.entry(name).or_default() += count;
         }
     }
@@ -158,8 +153,6 @@ pub struct Node {
     /// Which scripts have stayed within their range.
     confinement: Arc<Confinement>,
     pub(crate) routes: RouteCounts,
-    /// The state of each tail at the moment it answered a write, until the world has checked it.
-    pub(crate) answering_tails: Vec<(RangeId, Progress)>,
     /// The batches of commands that the stores have not answered completely, by their id (ticket).
     batches: BTreeMap<u64, PendingBatch>,
     /// The last id (ticket) given to a batch of commands for a store.
@@ -286,7 +279,6 @@ impl Node {
             workers: (0..setup.workers).map(config).map(Worker::new).collect(),
             confinement,
             routes: RouteCounts::default(),
-            answering_tails: Vec::new(),
             batches: BTreeMap::new(),
             tickets: 0,
             mail: VecDeque::new(),
@@ -324,9 +316,15 @@ impl Node {
 
     /// Enters a mesh, and starts Raft from the state on the disk.
     pub fn enter(&mut self, mesh: MeshId, settings: &MeshSettings, recovered: Recovered, now: Now) {
-        let NodeDescriptor { id: me, role, .. } = self.setup.candidate;
-        let config =
-            election::Config { me, role, timing: settings.timing, voters: settings.voters, seed: self.setup.seed ^ 3 };
+        let NodeDescriptor { id: me, incarnation, role, .. } = self.setup.candidate;
+        let config = election::Config {
+            me,
+            incarnation,
+            role,
+            timing: settings.timing,
+            voters: settings.voters,
+            seed: self.setup.seed ^ 3,
+        };
         self.mesh = Some(mesh);
         self.joining = None;
         let ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).with_mesh(mesh);
@@ -607,7 +605,6 @@ impl Node {
                 }
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;
-                self.route_tail_replies(worker);
                 self.route_memory_messages(worker, out);
                 while let Some((to, handoff)) = self.stores[worker].take_handoff() {
                     self.post(NodeInput::Store(to, store::Input::Handoff(Box::new(handoff))));
@@ -640,7 +637,6 @@ impl Node {
         let only = match &mut input {
             Submit { session, .. } | Withdraw(session) => Some(self.worker_of_session(*session)),
             Raw(RawInput::Submit(lists)) => Some(self.worker_of_session(lists[0].session)),
-            Raw(RawInput::FromTail(from_tail)) => Some(from_tail.worker),
             Outcomes { ticket: id, .. }
             | Carried { id, .. }
             | NotSent { id, .. }

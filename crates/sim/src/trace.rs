@@ -8,9 +8,7 @@ use std::hash::Hasher;
 use twox_hash::XxHash3_64;
 
 use super::clock::Time;
-use keyval_messages::peer::PeerMessage;
-
-pub use crate::deprecated::trace::*;
+use keyval_messages::node::NodeMessage;
 
 /// An entry of the readable log.
 #[derive(Clone, Debug)]
@@ -31,7 +29,7 @@ pub enum TraceEvent {
         /// The receiver's name.
         to: String,
         /// The received message.
-        message: Box<PeerMessage>,
+        message: Box<NodeMessage>,
     },
     /// An event of interest to an operator: a fault, a process start or exit, or an event that a node recorded.
     Told {
@@ -119,7 +117,7 @@ impl Trace {
     }
 
     /// Logs a received message, if all events are logged.
-    pub fn log_message(&mut self, at: Time, from: &str, to: &str, message: &PeerMessage) {
+    pub fn log_message(&mut self, at: Time, from: &str, to: &str, message: &NodeMessage) {
         if self.logs_all() {
             let (from, to, message) = (from.to_owned(), to.to_owned(), Box::new(message.clone()));
             self.kept.push(TraceEntry { at, what: TraceEvent::Heard { from, to, message } });

@@ -32,8 +32,6 @@ use serde::de::DeserializeOwned;
 use super::corruption;
 use super::preallocated::Preallocated;
 
-pub use crate::deprecated::journal::*;
-
 /// The file in the data directory.
 pub const FILE: &str = "node.redb";
 

@@ -4,7 +4,6 @@
 
 pub mod archive;
 pub mod corruption;
-pub mod deprecated;
 #[cfg(any(test, feature = "test-util"))]
 pub mod disk;
 pub mod journal;

@@ -6,12 +6,11 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-pub use keyval_control::Machine;
 pub use keyval_replication::exactly_once;
 pub use keyval_routing::{coordinator, cuts, large_transfers, own_limits, router};
+pub use keyval_types::Machine;
 
 pub mod chain;
-pub mod deprecated;
 pub mod group_size;
 pub mod inspection;
 #[cfg(feature = "actix")]

@@ -15,7 +15,6 @@ pub fn configure_store(store: &mut Store, limits: ScriptLimits, long_scripts: Ar
 }
 
 /// Gives the scripts of a store access to their node.
-#[doc(hidden)]
 pub fn set_server(store: &mut Store, server: Arc<dyn Server>) {
     store.script_state().server = Some(server);
 }

@@ -27,7 +27,6 @@ mod scripts;
 pub(crate) mod search;
 mod shards;
 mod statistics;
-mod tail_replies;
 pub mod upkeep;
 
 #[cfg(test)]
@@ -42,7 +41,7 @@ use compression::Compression;
 pub use config::{set_own_limits, set_queue_limits};
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
-use keyval_control::heartbeat::{Adoption, Leases};
+use keyval_dictionary::{Adoption, Leases};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
@@ -65,8 +64,6 @@ pub use crate::chain::{
     Archiving, FULL_LEVEL, Limits, Progress, RECEIPT_LIFETIME, RemovedKeys, ReplicaSnapshot, ScriptJob,
     TransferCounters, kill_request,
 };
-
-pub use crate::deprecated::store::*;
 
 /// The total backlog of all ranges of a store, in bytes. A returning replica catches up from the backlog.
 const BACKLOG_BYTES: usize = 256 << 20;
@@ -268,7 +265,6 @@ impl Store {
     }
 
     /// The stamp with which a range is archived. None if this node has no copy of it.
-    #[doc(hidden)]
     pub fn stamp_of(&self, range: RangeId) -> Option<Stamp> {
         self.replica(range).map(|replica| replica.replication.log().stamp_of(range))
     }
@@ -333,7 +329,6 @@ impl Store {
     }
 
     /// The number of writes since this store started, if it has no archive.
-    #[doc(hidden)]
     pub fn volatile_writes(&self) -> u64 {
         self.shared.resources.archive.volatile_writes
     }
@@ -374,7 +369,6 @@ impl Store {
     }
 
     /// How many fields of hashes this store's heads have deleted because they expired.
-    #[doc(hidden)]
     pub fn expired_fields(&self) -> u64 {
         self.shared.memory.expired_fields()
     }

@@ -9,12 +9,12 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
 /// The most specific common name. None if the certificate has subject alternative names, which then are its only names.
 pub(crate) fn of(certificate: &[u8]) -> Option<String> {
-    let fields = Certificate::from_der(certificate).ok()?.tbs_certificate;
-    if !matches!(fields.get::<SubjectAltName>(), Ok(None)) {
+    let certificate = Certificate::from_der(certificate).ok()?;
+    let fields = certificate.tbs_certificate();
+    if !matches!(fields.get_extension::<SubjectAltName>(), Ok(None)) {
         return None;
     }
-    let attributes: Vec<_> = fields.subject.0.iter().flat_map(|part| part.0.iter()).collect();
-    let name = attributes.into_iter().rfind(|attribute| attribute.oid == COMMON_NAME)?;
+    let name = fields.subject().iter().filter(|attribute| attribute.oid == COMMON_NAME).last()?;
     String::from_utf8(name.value.value().to_vec()).ok()
 }
 
@@ -31,5 +31,5 @@ pub(crate) fn covers(name: &str, host: &str) -> bool {
 /// Whether an authority may issue certificates for any name.
 pub(crate) fn is_unconstrained(authority: &[u8]) -> bool {
     Certificate::from_der(authority)
-        .is_ok_and(|parsed| matches!(parsed.tbs_certificate.get::<NameConstraints>(), Ok(None)))
+        .is_ok_and(|parsed| matches!(parsed.tbs_certificate().get_extension::<NameConstraints>(), Ok(None)))
 }

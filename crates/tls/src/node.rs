@@ -130,7 +130,7 @@ fn server_config(identity: &Arc<SingleCertAndKey>, verifier: impl ClientCertVeri
     Arc::new(config)
 }
 
-/// The server name that a node sends to its peers. It holds the caller's id, so that the proxy of `keyval chaos` can tell links apart.
+/// The server name that a node sends to its peers. It holds the caller's id, so that the proxy of `keyval-lab chaos` can tell links apart.
 pub fn server_name_for(caller: u64) -> ServerName<'static> {
     ServerName::try_from(format!("{caller:0CALLER_DIGITS$x}{CALLER_SUFFIX}")).expect("a valid DNS name")
 }

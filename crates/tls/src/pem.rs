@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use humantime::format_rfc3339_seconds;
+use keyval_types::time_text::format_time;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -17,8 +17,6 @@ use crate::version_1::Version1;
 
 /// Several times a system's whole CA bundle.
 const MAX_FILE_BYTES: u64 = 4 << 20;
-
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// A certificate, key or CA file that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,11 +41,12 @@ impl PemFile<'_> {
 
     pub fn read(self) -> Result<Vec<u8>, FileError> {
         let mut bytes = Vec::new();
-        let read = File::open(self.path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
+        let read = File::open(self.path)
+            .and_then(|file| keyval_os::text::to_utf8(file).take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
         if read.map_err(|error| self.error(error))? as u64 > MAX_FILE_BYTES {
             return Err(self.error("the file is larger than 4 MiB"));
         }
-        Ok(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes).to_vec())
+        Ok(bytes)
     }
 
     /// At least one certificate. Other PEM sections are skipped.
@@ -87,16 +86,16 @@ pub(crate) struct Validity {
 
 impl Validity {
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, String> {
-        let validity = parse(certificate)?.tbs_certificate.validity;
+        let validity = *parse(certificate)?.tbs_certificate().validity();
         Ok(Self { from: validity.not_before.to_system_time(), until: validity.not_after.to_system_time() })
     }
 
     pub fn check(self, now: SystemTime) -> Result<(), String> {
         if now < self.from {
-            return Err(format!("the certificate is not valid before {}", format_rfc3339_seconds(self.from)));
+            return Err(format!("the certificate is not valid before {}", format_time(self.from)));
         }
         if now > self.until {
-            return Err(format!("the certificate expired at {}", format_rfc3339_seconds(self.until)));
+            return Err(format!("the certificate expired at {}", format_time(self.until)));
         }
         Ok(())
     }
@@ -108,7 +107,7 @@ fn parse(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
 
 /// Refuses a certificate that webpki would not parse for its version.
 pub(crate) fn require_version_3(file: PemFile<'_>, certificate: &CertificateDer<'_>) -> Result<(), FileError> {
-    if parse(certificate).is_ok_and(|parsed| parsed.tbs_certificate.version != Version::V3) {
+    if parse(certificate).is_ok_and(|parsed| parsed.tbs_certificate().version() != Version::V3) {
         return Err(file.error("the certificate is not X.509 version 3; issue it with a subjectAltName extension"));
     }
     Ok(())

@@ -19,8 +19,7 @@ use rustls::{
 };
 use tempfile::TempDir;
 use x509_cert::der::asn1::BitString;
-use x509_cert::der::{Decode, Encode};
-use x509_cert::{Certificate, Version};
+use x509_cert::der::{Any, Decode, Encode, Tagged};
 
 use crate::trust::Trust;
 use crate::{Connector, ConnectorOptions, NodeConfig, NodeFiles};
@@ -78,12 +77,14 @@ impl Authority {
 
     fn version_1(&self, name: &str, adjust: fn(&mut CertificateParams)) -> Identity {
         let Identity { chain, key } = self.version_3(name, adjust);
-        let mut certificate = Certificate::from_der(&chain[0]).unwrap();
-        certificate.tbs_certificate.version = Version::V1;
-        certificate.tbs_certificate.extensions = None;
-        let signature = self.issuer.key().sign(&certificate.tbs_certificate.to_der().unwrap()).unwrap();
-        certificate.signature = BitString::from_bytes(&signature).unwrap();
-        Identity { chain: vec![certificate.to_der().unwrap().into()], key }
+        let [signed, algorithm, _] = Vec::<Any>::from_der(&chain[0]).unwrap().try_into().unwrap();
+        // Version 1 lacks the tagged fields: the version, and the extensions.
+        let mut fields: Vec<Any> = signed.decode_as().unwrap();
+        fields.retain(|field| !field.tag().is_context_specific());
+        let signed = Any::encode_from(&fields).unwrap();
+        let signature = self.issuer.key().sign(&signed.to_der().unwrap()).unwrap();
+        let signature = Any::encode_from(&BitString::from_bytes(&signature).unwrap()).unwrap();
+        Identity { chain: vec![vec![signed, algorithm, signature].to_der().unwrap().into()], key }
     }
 
     fn write(&self, name: &str, text: String) -> PathBuf {

@@ -37,11 +37,11 @@ impl<'a> Version1<'a> {
         }
         let parsed = Certificate::from_der(certificate).ok()?;
         let signed = SliceReader::new(AnyRef::from_der(certificate).ok()?.value()).ok()?.tlv_bytes().ok()?;
-        is_version_1(&parsed.tbs_certificate).then_some(Self { parsed, signed })
+        is_version_1(parsed.tbs_certificate()).then_some(Self { parsed, signed })
     }
 
     pub fn public_key(&self) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
-        let encoded = self.parsed.tbs_certificate.subject_public_key_info.to_der();
+        let encoded = self.parsed.tbs_certificate().subject_public_key_info().to_der();
         encoded.map(SubjectPublicKeyInfoDer::from).map_err(|_| CertificateError::BadEncoding.into())
     }
 
@@ -53,17 +53,17 @@ impl<'a> Version1<'a> {
         now: SystemTime,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<(), Error> {
-        let fields = &self.parsed.tbs_certificate;
+        let fields = self.parsed.tbs_certificate();
         check_validity(fields, now)?;
         // Several authorities may have the same name, as during a rotation.
         let issuers: Vec<TbsCertificate> = authorities
             .iter()
             .filter_map(|authority| Certificate::from_der(authority).ok())
-            .map(|authority| authority.tbs_certificate)
-            .filter(|authority| authority.subject == fields.issuer)
+            .map(|authority| authority.tbs_certificate().clone())
+            .filter(|authority| authority.subject() == fields.issuer())
             .filter(|authority| check_validity(authority, now).is_ok() && may_issue(authority) == Ok(true))
             .collect();
-        if issuers.iter().any(|issuer| self.is_signed_by(&issuer.subject_public_key_info, algorithms)) {
+        if issuers.iter().any(|issuer| self.is_signed_by(issuer.subject_public_key_info(), algorithms)) {
             return Ok(());
         }
         Err(Error::InvalidCertificate(match (issuers.is_empty(), intermediates.is_empty()) {
@@ -83,7 +83,7 @@ impl<'a> Version1<'a> {
         signature: &DigitallySignedStruct,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = &self.parsed.tbs_certificate.subject_public_key_info;
+        let key = self.parsed.tbs_certificate().subject_public_key_info();
         let is_valid = algorithms
             .mapping
             .iter()
@@ -104,9 +104,9 @@ impl<'a> Version1<'a> {
     }
 
     fn is_signed_by(&self, key: &SubjectPublicKeyInfoOwned, algorithms: &WebPkiSupportedAlgorithms) -> bool {
-        let Certificate { tbs_certificate, signature_algorithm, signature } = &self.parsed;
-        let Some(signature) = signature.as_bytes() else { return false };
-        tbs_certificate.signature == *signature_algorithm
+        let signature_algorithm = self.parsed.signature_algorithm();
+        let Some(signature) = self.parsed.signature().as_bytes() else { return false };
+        self.parsed.tbs_certificate().signature() == signature_algorithm
             && algorithms.all.iter().any(|algorithm| {
                 has_id(signature_algorithm, &algorithm.signature_alg_id())
                     && verifies(*algorithm, key, self.signed, signature)
@@ -115,14 +115,14 @@ impl<'a> Version1<'a> {
 }
 
 fn is_version_1(fields: &TbsCertificate) -> bool {
-    fields.version == Version::V1 && fields.extensions.is_none()
+    fields.version() == Version::V1 && fields.extensions().is_none()
 }
 
 fn check_validity(fields: &TbsCertificate, now: SystemTime) -> Result<(), CertificateError> {
-    if now < fields.validity.not_before.to_system_time() {
+    if now < fields.validity().not_before.to_system_time() {
         return Err(CertificateError::NotValidYet);
     }
-    if now > fields.validity.not_after.to_system_time() {
+    if now > fields.validity().not_after.to_system_time() {
         return Err(CertificateError::Expired);
     }
     Ok(())
@@ -131,11 +131,11 @@ fn check_validity(fields: &TbsCertificate, now: SystemTime) -> Result<(), Certif
 /// Whether a trusted certificate is an authority's. One with name constraints does not count, because nothing here would enforce them.
 fn may_issue(authority: &TbsCertificate) -> der::Result<bool> {
     if is_version_1(authority) {
-        return Ok(authority.issuer == authority.subject);
+        return Ok(authority.issuer() == authority.subject());
     }
-    Ok(authority.get::<BasicConstraints>()?.is_some_and(|(_, constraints)| constraints.ca)
-        && authority.get::<KeyUsage>()?.is_none_or(|(_, usage)| usage.key_cert_sign())
-        && authority.get::<NameConstraints>()?.is_none())
+    Ok(authority.get_extension::<BasicConstraints>()?.is_some_and(|(_, constraints)| constraints.ca)
+        && authority.get_extension::<KeyUsage>()?.is_none_or(|(_, usage)| usage.key_cert_sign())
+        && authority.get_extension::<NameConstraints>()?.is_none())
 }
 
 fn verifies(

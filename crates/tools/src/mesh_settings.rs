@@ -1,7 +1,6 @@
 //! Reads the settings of a mesh on which a tool's own behaviour depends.
 
 use keyval_client::Client;
-use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::MeshSettings;
 
@@ -14,11 +13,6 @@ pub fn value(client: &mut Client, key: &str) -> Option<String> {
         },
         _ => None,
     }
-}
-
-/// The release whose defaults the mesh uses. The tools use their newest if the node does not tell.
-pub fn compatibility(client: &mut Client) -> Compatibility {
-    value(client, Compatibility::KEY).and_then(|value| value.parse().ok()).unwrap_or(Compatibility::NEWEST)
 }
 
 /// `replication.factor`, or its default if the node does not tell.

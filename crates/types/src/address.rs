@@ -32,18 +32,13 @@ impl Address {
         }
     }
 
-    /// The form in the released types, which have only ranges. A coordinator has an id that no range reaches.
+    /// The range's id. A coordinator has an id that no range reaches.
     #[inline]
-    pub fn to_released(self) -> RangeId {
+    pub fn id(self) -> RangeId {
         match self {
             Self::Range(range) => range,
             Self::Coordinator(database) => RangeId(u16::MAX - database.number() as u16),
         }
-    }
-
-    /// The inverse of [`Address::to_released`].
-    pub fn from_released(range: RangeId) -> Self {
-        Database::new((u16::MAX - range.0).into()).map_or(Self::Range(range), Self::Coordinator)
     }
 }
 
@@ -56,7 +51,7 @@ impl From<RangeId> for Address {
 
 impl Serialize for Address {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.to_released().serialize(serializer)
+        self.id().serialize(serializer)
     }
 }
 
@@ -72,11 +67,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_released_form_tells_coordinators_from_ranges() {
+    fn the_id_tells_coordinators_from_ranges() {
         let last = Database::new(15).unwrap();
         for (address, id) in [(Address::Coordinator(Database::ZERO), 65_535), (Address::Coordinator(last), 65_520)] {
-            assert_eq!((address.to_released(), Address::from_released(RangeId(id))), (RangeId(id), address));
+            assert_eq!(address.id(), RangeId(id));
         }
-        assert_eq!(Address::from_released(RangeId(65_519)), Address::Range(RangeId(65_519)));
     }
 }

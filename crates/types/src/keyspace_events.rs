@@ -40,10 +40,8 @@ impl KeyspaceEvents {
     /// `m`: reads of missing keys.
     pub const KEY_MISS: Self = Self(1 << 13);
     /// `o`: keys whose whole value is replaced.
-    #[doc(hidden)]
     pub const OVERWRITTEN: Self = Self(1 << 14);
     /// `c`: keys that get a value of another type.
-    #[doc(hidden)]
     pub const TYPE_CHANGED: Self = Self(1 << 15);
     /// `A`: every class except `n`, `m`, `o` and `c`.
     pub const ALL: Self = Self(Self::NEW_KEY.0 - 1);

@@ -24,18 +24,6 @@ pub fn prefix<T: ?Sized>(value: &T, bytes: usize) {
     hint(start.wrapping_add(bytes.saturating_sub(1)));
 }
 
-/// Prefetches the memory just after a slice, where a small append will go.
-#[inline(always)]
-pub fn after_end(bytes: &[u8]) {
-    prefix(&bytes[bytes.len()..], CACHE_LINE + CACHE_LINE / 2);
-}
-
-/// Prefetches the front of a queue. For an empty queue that was [rewound](rewind), that is where the next element will go.
-#[inline(always)]
-pub fn queue_front<T>(queue: &VecDeque<T>) {
-    prefix(queue.as_slices().0, size_of::<T>());
-}
-
 /// Resets an empty queue to the start of its buffer, so that it reuses the same cache lines instead of cycling through all of them.
 #[inline]
 pub fn rewind<T>(queue: &mut VecDeque<T>) {

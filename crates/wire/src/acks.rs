@@ -15,8 +15,6 @@ const BYTE_STRING: u8 = 0x5a;
 
 const RECORD_BYTES: usize = 26;
 
-pub use crate::deprecated::acks::*;
-
 /// Whether a message can be part of such a frame.
 #[inline]
 pub fn holds(frame: &ChainFrame) -> bool {
@@ -67,19 +65,18 @@ fn decode(record: &[u8; RECORD_BYTES]) -> ChainFrame {
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::peer::PeerMessage;
-
     use super::*;
-    use crate::frame::{self, Frames};
+    use crate::envelope;
+    use crate::frame::Frames;
 
-    fn ack(range: u16, epoch: u64, sequence: u64, unkept: u64) -> PeerMessage {
+    fn ack(range: u16, epoch: u64, sequence: u64, unkept: u64) -> ChainFrame {
         let message = ChainMessage::Ack { sequence: Sequence(sequence), unkept };
-        PeerMessage::Chain(ChainFrame { range: RangeId(range), epoch: Epoch(epoch), message })
+        ChainFrame { range: RangeId(range), epoch: Epoch(epoch), message }
     }
 
-    fn payload(acks: &[PeerMessage]) -> Vec<u8> {
+    fn payload(acks: &[ChainFrame]) -> Vec<u8> {
         let mut buffer = BytesMut::new();
-        push(acks.iter(), &mut buffer).expect("it is short");
+        push_all(acks.iter(), &mut buffer).expect("it is short");
         let frame = Frames::of(Lane::Data).next(&mut buffer).expect("a valid length").expect("a whole frame");
         assert!(buffer.is_empty());
         frame.to_vec()
@@ -96,7 +93,7 @@ mod tests {
     fn acknowledgements_arrive_in_their_order() {
         let sent = [ack(7, 1, 9, 0), ack(u16::MAX, u64::MAX, u64::MAX, 3), ack(7, 1, 10, 0)];
         let frame = payload(&sent);
-        let received: Vec<_> = read(&frame, Lane::Data).expect("a valid frame").map(PeerMessage::Chain).collect();
+        let received: Vec<_> = read(&frame, Lane::Data).expect("a valid frame").collect();
         assert_eq!(received, sent);
     }
 
@@ -105,6 +102,6 @@ mod tests {
         let whole = payload(&[ack(1, 2, 3, 0), ack(4, 5, 6, 0)]);
         assert!((0..whole.len()).all(|length| read(&whole[..length], Lane::Data).is_none()));
         assert!(read(&whole, Lane::Control).is_none());
-        assert!(frame::message(&whole.into(), Lane::Control).is_err());
+        assert!(envelope::read(&whole.into(), Lane::Control).is_err());
     }
 }

@@ -1,13 +1,11 @@
 //! CBOR, the encoding of everything that a node stores or sends, except for the client protocol.
 //!
-//! serde_cbor encodes. It is archived upstream (RUSTSEC-2021-0127), so only this file uses it. `decoder` reads only input that [`check`]
+//! serde_cbor is archived upstream (RUSTSEC-2021-0127), so only this file uses it. It decodes only input that [`check`]
 //! has validated. The check allocates nothing. It refuses items that are nested too deeply, lengths that exceed the input, and every
 //! form of CBOR that the encoder never writes (RFC 8949, section 3). So an unchecked length from a socket never sizes an allocation.
 //!
 //! The packed format identifies fields and variants by position, so new ones may only be added at the end. A reader skips unknown
 //! fields.
-
-mod decoder;
 
 use std::io;
 
@@ -44,7 +42,7 @@ pub fn encode_into<T: Serialize>(value: &T, writer: impl io::Write) {
 /// When the bytes are not the encoding of a `T`, or break a limit of [`check`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check(bytes, MAX_DEPTH)?;
-    T::deserialize(&mut decoder::Decoder::new(bytes)).map_err(|error| CodecError(error.to_string()))
+    serde_cbor::from_slice(bytes).map_err(|error| CodecError(error.to_string()))
 }
 
 /// Decodes the value at the start of `bytes`, and returns it with its encoded length.
@@ -55,19 +53,6 @@ pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Cod
     let mut validator = Validator { bytes, offset: 0 };
     validator.item(MAX_DEPTH).map_err(|what| CodecError(what.into()))?;
     Ok((decode(&bytes[..validator.offset])?, validator.offset))
-}
-
-/// Decodes only the first field of an encoded struct, so that the size of the others costs nothing.
-///
-/// # Errors
-/// If the bytes do not begin like a struct of fewer than 24 fields whose first is a `T`.
-#[doc(hidden)]
-pub fn decode_first_field<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    match bytes {
-        // A map whose first key is the position 0.
-        [0xa1..=0xb7, 0, fields @ ..] => Ok(decode_first(fields)?.0),
-        _ => Err(CodecError("not a struct".into())),
-    }
 }
 
 /// Checks without allocating that the bytes are exactly one complete item, nested at most `max_depth` deep, in the forms that
@@ -164,25 +149,16 @@ mod tests {
     use serde::Deserialize;
 
     use super::*;
-    use keyval_messages::client::{Outcome, RelayMessage, Reply, Request};
-    use keyval_messages::cross_range::{Intent, LockSet};
+    use keyval_messages::client::Reply;
     use keyval_messages::election::{ElectionMessage, Entry, JournalWrite, MessageKind, Payload};
-    use keyval_messages::heartbeat::{HeartbeatMessage, HeartbeatPayload, Progress};
     use keyval_messages::joining::JoinAnswer;
+    use keyval_messages::node::{ControlMessage, NodeMessage};
     use keyval_messages::ownership::{
         Cause, Command, GiveUp, MeshSettings, OnTotalLoss, OwnershipMessage, ReplicationMode, SetChain,
     };
-    use keyval_messages::peer::{Greeting, HandshakeReply, PeerMessage};
+    use keyval_messages::peer::{Greeting, HandshakeReply};
+    use keyval_messages::request::{Outcome, RangeRequest, RelayMessage};
     use keyval_types::{Epoch, MeshId, NodeId, RangeId, Term, Timing};
-
-    #[test]
-    fn the_primary_range_of_an_intent_is_decoded_without_the_rest() {
-        let intent = Intent { primary: RangeId(1023), locks: LockSet::All, changes: Vec::new(), messages: Vec::new() };
-        let bytes = encode(&intent);
-        assert_eq!(decode_first_field(&bytes[..bytes.len() - 1]), Ok(RangeId(1023)));
-        assert!(decode_first_field::<RangeId>(&bytes[..3]).is_err());
-        assert!(decode_first_field::<RangeId>(&encode(&[0, 0])).is_err());
-    }
 
     #[test]
     fn a_128_bit_mesh_id_round_trips() {
@@ -282,35 +258,14 @@ mod tests {
     #[test]
     fn a_large_value_has_little_encoding_overhead() {
         let value = Bytes::from(vec![7; 1 << 20]);
-        let request =
-            Request { range: RangeId(3), words: vec!["SET".into(), "k".into(), value].into(), write: true, session: 0 };
-        let bytes = encode(&PeerMessage::Relay(RelayMessage::Carry { id: 1, requests: vec![request] }));
+        let request = RangeRequest::command(RangeId(3), vec!["SET".into(), "k".into(), value].into(), true);
+        let bytes = encode(&NodeMessage::Relay(RelayMessage::Carry { id: 1, requests: vec![request] }));
         assert!(bytes.len() < (1 << 20) + 64, "{}", bytes.len());
     }
 
     #[test]
     fn messages_round_trip() {
-        let beacon = HeartbeatPayload {
-            term: Term(3),
-            commander: None,
-            version: Default::default(),
-            ask: Default::default(),
-            hears: 3,
-            ailing: vec!["disk".into()],
-            streamed: 9,
-            progress: None,
-            filled: 1_013,
-            stores: 1_013.into(),
-            others_ailing: vec![(NodeId(2), vec!["archive".into()])],
-            wall_ms: Some(u64::MAX),
-            skewed_clocks: vec![(NodeId(2), i64::MIN)],
-        };
-        assert_round_trip(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(HeartbeatPayload {
-            progress: Some(Progress { done: 1, left: 2, bytes: u64::MAX, rate: 3, remaining_s: None }),
-            ..beacon.clone()
-        })));
-        assert_round_trip(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(beacon)));
-        assert_round_trip(PeerMessage::Relay(RelayMessage::Carried {
+        assert_round_trip(NodeMessage::Relay(RelayMessage::Carried {
             id: u64::MAX,
             from: 0,
             outcomes: vec![Outcome::Replied(Reply::Map(vec![(Reply::ok(), Reply::Double(1.5))])), Outcome::Uncertain],
@@ -360,7 +315,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_an_error_or_a_value(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            assert_error_or_round_trip::<PeerMessage>(&bytes);
+            assert_error_or_round_trip::<NodeMessage>(&bytes);
             assert_error_or_round_trip::<Greeting>(&bytes);
             assert_error_or_round_trip::<HandshakeReply>(&bytes);
             assert_error_or_round_trip::<JournalWrite>(&bytes);
@@ -371,12 +326,12 @@ mod tests {
         // A damaged real message gets deeper into the decoder than random bytes do.
         #[test]
         fn damaged_messages_are_an_error_or_a_value(offset in 0usize..200, byte in any::<u8>(), cut in 0usize..200) {
-            let mut bytes = encode(&PeerMessage::Election(election_message()));
+            let mut bytes = encode(&NodeMessage::Control(ControlMessage::Election(election_message())));
             let offset = offset % bytes.len();
             bytes[offset] = byte;
-            assert_error_or_round_trip::<PeerMessage>(&bytes);
+            assert_error_or_round_trip::<NodeMessage>(&bytes);
             bytes.truncate(cut);
-            assert_error_or_round_trip::<PeerMessage>(&bytes);
+            assert_error_or_round_trip::<NodeMessage>(&bytes);
         }
 
         #[test]

@@ -1,20 +1,19 @@
 //! Encodes and decodes the frames of [`NodeMessage`]s.
 //!
-//! A frame carries the message itself, behind two bytes that begin no [`PeerMessage`]. A replication
-//! frame has the form of a `PeerMessage`. A node ignores any other `PeerMessage`.
+//! A frame carries the message itself, behind two fixed bytes. A replication frame lacks those.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::node::{NodeMessage, lane_of};
-use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_messages::peer::Lane;
 
 use crate::frame::{self, FrameError, ReservingWriter};
 use crate::{codec, fast_path};
 
-/// The CBOR header of a map with the one key 8. That of a [`PeerMessage`] has the name of its variant.
+/// The CBOR header of a map with the one key 8.
 const TYPED: &[u8] = &[0xa1, 8];
 
-/// The CBOR header of [`PeerMessage::Chain`].
+/// The CBOR header of [`NodeMessage::Chain`].
 const CHAIN: &[u8] = b"\xa1\x65Chain";
 
 /// Appends a message as a frame.
@@ -46,18 +45,17 @@ pub fn push_chain(frame: &ChainFrame, buffer: &mut BytesMut) -> Result<(), Frame
     })
 }
 
-/// Decodes a frame that arrived on a connection of this lane. None for a message that the receiver should ignore.
+/// Decodes a frame that arrived on a connection of this lane.
 ///
 /// # Errors
 /// If the frame is not a message, or belongs on another lane.
-pub fn read(frame: &Bytes, lane: Lane) -> Result<Option<NodeMessage>, FrameError> {
-    let Some(encoded) = frame.strip_prefix(TYPED) else {
-        let PeerMessage::Chain(frame) = frame::message(frame, lane)? else { return Ok(None) };
-        return Ok(Some(NodeMessage::Chain(frame)));
+pub fn read(frame: &Bytes, lane: Lane) -> Result<NodeMessage, FrameError> {
+    let message = match frame.strip_prefix(TYPED) {
+        Some(encoded) => fast_path::read_typed(frame, TYPED.len()).map_or_else(|| codec::decode(encoded), Ok)?,
+        None => fast_path::read(frame).map_or_else(|| codec::decode(frame), Ok)?,
     };
-    let message = fast_path::read_typed(frame, TYPED.len()).map_or_else(|| codec::decode(encoded), Ok)?;
     match message.lane() {
-        expected if expected == lane => Ok(Some(message)),
+        expected if expected == lane => Ok(message),
         expected => Err(FrameError::WrongLane { said: expected, lane }),
     }
 }

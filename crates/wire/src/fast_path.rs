@@ -12,7 +12,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use keyval_messages::chain::{ChainFrame, ChainMessage, MAX_COPIED_BYTES, Value};
 use keyval_messages::node::NodeMessage;
-use keyval_messages::peer::PeerMessage;
 use keyval_messages::write_id::WriteId;
 use keyval_messages::writes::Writes;
 use keyval_types::{Epoch, RangeId, Sequence, Stamp};
@@ -54,7 +53,7 @@ pub(super) fn read_typed(frame: &Bytes, start: usize) -> Option<NodeMessage> {
 }
 
 /// Decodes a replication frame, or returns `None` if it must be left to the generic codec.
-pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
+pub(super) fn read(frame: &Bytes) -> Option<NodeMessage> {
     let mut reader = Reader { bytes: frame, offset: 0 };
     reader.expect(CHAIN)?;
     let range = RangeId(u16::try_from(reader.number(0)?).ok()?);
@@ -71,7 +70,7 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
         CHUNK => reader.chunk()?,
         _ => return None,
     };
-    reader.is_at_end().then_some(PeerMessage::Chain(ChainFrame { range, epoch, message }))
+    reader.is_at_end().then_some(NodeMessage::Chain(ChainFrame { range, epoch, message }))
 }
 
 /// Appends the encoding of a message. Returns false, without writing, if it must be left to the generic codec.
@@ -311,8 +310,8 @@ mod tests {
     use super::*;
     use crate::codec;
     use keyval_messages::batch::{BatchMessage, CommandBatch, Numbering, Positions};
+    use keyval_messages::batch::{BatchReplies, ReplyInfo};
     use keyval_messages::chain::{Change, Write};
-    use keyval_messages::forwarding::{BatchReplies, ReplyInfo};
     use keyval_messages::replies::{ReplyEntry, StoredReply};
     use keyval_messages::write_id::{Attempt, Sender};
     use keyval_messages::writes::{WriteRef, put_write};
@@ -324,7 +323,7 @@ mod tests {
     }
 
     fn read(frame: &Bytes) -> Option<NodeMessage> {
-        read_typed(frame, 0).or_else(|| super::read(frame).and_then(crate::legacy::decode))
+        read_typed(frame, 0).or_else(|| super::read(frame))
     }
 
     fn any_id() -> impl Strategy<Value = Option<WriteId>> {
@@ -353,8 +352,7 @@ mod tests {
             let mut replies = Vec::new();
             for number in numbers {
                 let (sequence, node, incarnation, reply) = (Sequence(1), NodeId(2), Incarnation(3), StoredReply::Ok);
-                ReplyEntry { sequence, node, incarnation, source: 4, number, low_water: 0, reply, is_for_tail: false }
-                    .put(&mut replies);
+                ReplyEntry { sequence, node, incarnation, source: 4, number, low_water: 0, reply }.put(&mut replies);
             }
             Writes::new(text.into(), Vec::new()).with_replies(replies.into()).with_groups_version(groups)
         })

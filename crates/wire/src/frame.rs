@@ -11,9 +11,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{self, CodecError};
-use super::fast_path;
 use keyval_messages::joining::JoinMessage;
-use keyval_messages::peer::{Lane, PeerMessage, PeerRefusal};
+use keyval_messages::peer::{Lane, PeerRefusal};
 
 /// The frame limit for a peer that is not authenticated yet. Handshake messages take about 200 bytes.
 pub const HANDSHAKE_LIMIT: usize = 4 << 10;
@@ -161,25 +160,6 @@ pub(crate) fn push_with(
     Ok(())
 }
 
-/// Appends a message as a frame, within the size limit of its connection lane (control, data or bulk).
-///
-/// # Errors
-/// If the encoded message exceeds the frame limit of its connection lane.
-pub fn push_message(message: &PeerMessage, buffer: &mut BytesMut) -> Result<(), FrameError> {
-    push(message, limit(message.lane()), buffer)
-}
-
-/// Decodes a frame that arrived on a connection of this lane (control, data or bulk).
-///
-/// # Errors
-/// If the frame is not a message, or belongs on another connection lane. On the wrong connection it could overtake a message
-/// that it must follow.
-pub fn message(frame: &Bytes, lane: Lane) -> Result<PeerMessage, FrameError> {
-    let message = fast_path::read(frame).map_or_else(|| codec::decode(frame), Ok)?;
-    let expected = message.lane();
-    if expected == lane { Ok(message) } else { Err(FrameError::WrongLane { said: expected, lane }) }
-}
-
 /// Decodes a frame from a node that has no mesh yet, which may only send join messages.
 ///
 /// # Errors
@@ -201,19 +181,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use keyval_messages::client::{RelayMessage, Request};
-    use keyval_messages::heartbeat::HeartbeatMessage;
+    use crate::envelope;
+    use keyval_messages::node::{ControlMessage, LivenessMessage, NodeMessage};
+    use keyval_messages::request::{RangeRequest, RelayMessage};
     use keyval_types::RangeId;
 
-    fn probe() -> PeerMessage {
-        PeerMessage::Heartbeat(HeartbeatMessage::Probe(7))
+    fn probe() -> NodeMessage {
+        NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::Probe(7)))
     }
 
     #[test]
     fn bytes_after_a_large_value_do_not_reallocate_the_buffer() {
         let words = vec![Bytes::from(vec![7; 1 << 20]), Bytes::from_static(b"after it")];
-        let (mut buffer, request) =
-            (BytesMut::new(), Request { range: RangeId(1), words: words.into(), write: true, session: 0 });
+        let request = RangeRequest::command(RangeId(1), words.into(), true);
+        let mut buffer = BytesMut::new();
         push(&request, DATA_LIMIT, &mut buffer).unwrap();
         assert!(buffer.capacity() < buffer.len() + 2 * LARGE, "{} for {}", buffer.capacity(), buffer.len());
     }
@@ -222,13 +203,13 @@ mod tests {
     fn frames_are_reassembled_byte_by_byte() {
         let mut sent = BytesMut::new();
         for _ in 0..3 {
-            push_message(&probe(), &mut sent).unwrap();
+            envelope::push(&probe(), &mut sent).unwrap();
         }
         let (mut buffer, mut received) = (BytesMut::new(), 0);
         for byte in sent {
             buffer.put_u8(byte);
             while let Some(frame) = Frames::of(Lane::Control).next(&mut buffer).unwrap() {
-                assert_eq!(message(&frame, Lane::Control), Ok(probe()));
+                assert_eq!(envelope::read(&frame, Lane::Control), Ok(probe()));
                 received += 1;
             }
         }
@@ -265,21 +246,17 @@ mod tests {
 
     #[test]
     fn a_message_of_another_lane_is_unexpected() {
-        let error = message(&codec::encode(&probe()).into(), Lane::Data).unwrap_err();
+        let mut sent = BytesMut::new();
+        envelope::push(&probe(), &mut sent).unwrap();
+        let error = envelope::read(&sent.split_off(PREFIX).freeze(), Lane::Data).unwrap_err();
         assert_eq!(PeerRefusal::from(error), PeerRefusal::Unexpected);
     }
 
     #[test]
     fn the_largest_value_fits() {
         const { assert!(DATA_LIMIT <= u32::MAX as usize) };
-        // The limit must leave room for the encoding of a command around the largest value.
-        let request = Request {
-            range: RangeId(1),
-            words: vec![Bytes::from(vec![0; 1 << 16]); 2].into(),
-            write: true,
-            session: 0,
-        };
-        let message = PeerMessage::Relay(RelayMessage::Carry { id: u64::MAX, requests: vec![request] });
+        let request = RangeRequest::command(RangeId(1), vec![Bytes::from(vec![0; 1 << 16]); 2].into(), true);
+        let message = NodeMessage::Relay(RelayMessage::Carry { id: u64::MAX, requests: vec![request] });
         let overhead = codec::encode(&message).len() - (2 << 16);
         assert!((512 << 20) + overhead < DATA_LIMIT);
     }
@@ -290,7 +267,7 @@ mod tests {
             let mut buffer = BytesMut::from(&bytes[..]);
             while let Ok(Some(frame)) = Frames::new(100).next(&mut buffer) {
                 prop_assert!(!frame.is_empty() && frame.len() <= 100);
-                let _ = message(&frame, Lane::Control);
+                let _ = envelope::read(&frame, Lane::Control);
             }
         }
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_acl::User;
-use keyval_control::compatibility::Compatibility;
 use keyval_dispatch::acl::Clearance;
 use keyval_dispatch::mesh::{self, Action};
 use keyval_dispatch::{Flags, resolve};
@@ -156,8 +155,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     node_problems.extend(backups::unreadable(node));
     node_problems.extend(published.as_ref().and_then(|it| node.health.indexing_problem(&it.dictionary)));
     let settings = node.effective_settings();
-    let memory_warning = settings.memory_warning().filter(|_| settings.compatibility >= Compatibility::V0_3);
-    node_problems.extend(memory_warning.map(|warning| keyval_messages::status::Problem {
+    node_problems.extend(settings.memory_warning().map(|warning| keyval_messages::status::Problem {
         code: "memory-overcommitted".into(),
         grave: false,
         what: warning.what,
@@ -223,7 +221,7 @@ pub async fn send_order(node: Arc<Node>, order: MeshOrder) -> Reply {
 /// Sends a test post. Needs no timeout, because each post has its own.
 async fn test_webhook(node: &Node) -> Result<Vec<String>, String> {
     let name = &node.me.name;
-    if !node.settings.alerts_webhook.is_set() {
+    if !node.settings.alerts.webhook.is_set() {
         return Err(format!("alerts.webhook is not set on {name}"));
     }
     let not_ready = || format!("{name} belongs to no mesh yet, or is shutting down");

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::GroupChange;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::GroupChange;
 use keyval_engine::commands::groups::{Pattern, RuleState};
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;

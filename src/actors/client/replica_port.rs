@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_dispatch::cluster::has_fixed_roles;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::Report;
 use keyval_messages::ownership::Role;
@@ -26,7 +25,7 @@ pub(super) async fn open(node: &Arc<Node>) -> Option<Listener> {
     if node.me.role != Role::Drone || !node.environment.has_sockets() {
         return None;
     }
-    node.wait_until(|node| node.published().is_some_and(|published| has_fixed_roles(&published.dictionary))).await;
+    node.wait_until(|node| node.published().is_some()).await;
     let settings = &node.settings;
     let Some((listen, address)) =
         settings.replica_listen_address().zip(settings.replica_address(&node.me.addresses.cluster))

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use actix::{ActorFuture, Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
-use keyval_control::groups::Evidence;
 use keyval_control::{heartbeat, ownership};
+use keyval_dictionary::groups::Evidence;
 use keyval_dispatch::blocking::WaiterId;
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::client::Reply;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
-use keyval_control::dictionary::scripts::is_loaded;
 use keyval_control::ownership::OrderError;
+use keyval_dictionary::scripts::is_loaded;
 use keyval_engine::commands::scripting::Sha;
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;

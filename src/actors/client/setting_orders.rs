@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use keyval_messages::tasks::Task;
@@ -15,7 +15,7 @@ use super::server_actions::serving_peers;
 use crate::actors::control::groups::{check_packed_fit, check_plain_fit, check_room};
 use crate::actors::control::tasks;
 use crate::actors::state::node::Node;
-use keyval_control::operations::{DEFAULT, OVERRIDABLE, READ_ONLY};
+use keyval_dictionary::operations::{DEFAULT, OVERRIDABLE, READ_ONLY};
 
 /// How long a reply waits for the change to show on this node.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ const MAX_WAIT: Duration = Duration::from_secs(2);
 pub(super) async fn check(node: &Node, order: &MeshOrder) -> Result<(), String> {
     let MeshOrder::Admin(Order::Configure { key, value }) = order else { return Ok(()) };
     if let Some(published) = node.published()
-        && node.settings.compression_after(&published.dictionary, key, value) == Some(CompressionMode::Off)
+        && node.settings.compression_after(key, value) == Some(CompressionMode::Off)
     {
         check_plain_fit(node, &published.dictionary).await?;
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::errors::joining;
 use keyval_engine::commands::errors;
 use keyval_messages::client::Reply;

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use keyval_dispatch::cluster::{has_fixed_roles, heads_a_slot};
+use keyval_dispatch::cluster::heads_a_slot;
 use keyval_messages::ownership::Member;
 use keyval_types::{Instant, NodeId};
 
@@ -64,8 +64,7 @@ fn lacks_replica_port(node: &Node) -> bool {
     let dictionary = &published.dictionary;
     let is_unreported =
         |drone: &&Member| drone.serves() && dictionary.operations().replica_port(drone.node.id).is_none();
-    has_fixed_roles(dictionary)
-        && dictionary.drones().filter(is_unreported).any(|drone| heads_a_slot(dictionary, drone.node.id))
+    dictionary.drones().filter(is_unreported).any(|drone| heads_a_slot(dictionary, drone.node.id))
 }
 
 /// When the delay ends at the latest, or `None` if no head was lost recently.

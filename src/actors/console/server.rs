@@ -73,7 +73,7 @@ async fn listen(backend: Data<Backend>, listener: Listener) {
     let node = backend.node.clone();
     let app = App::new()
         .app_data(backend)
-        .configure(|config| routes::configure(config, node.settings.console_api))
+        .configure(|config| routes::configure(config, node.settings.console.api))
         .wrap(from_fn(login::require))
         .wrap(routes::security_headers());
     let factory = HttpService::build()

@@ -47,7 +47,7 @@ impl Ownership {
         let machine = ownership::Ownership::new(node.me.clone(), seed).with_move_budget((budget > 0).then_some(budget));
         let machine = machine.with_peer_key(PeerKey(node.environment.random())).with_regrouping(node.workers);
         let machine = if node.active_workers.are_all_active() { machine } else { machine.with_workers_on_demand() };
-        let machine = machine.with_load_reports(node.settings.memory.max > 0).with_linger(node.settings.node_linger);
+        let machine = machine.with_load_reports(node.settings.memory.max > 0).with_linger(node.settings.node.linger);
         Self {
             node,
             driver: Driver::new(machine),

@@ -1,7 +1,7 @@
 //! Reads the last committed dictionary from the journal, without starting the Raft state machine.
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::log_entry;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::log_entry;
 use keyval_messages::election::{Payload, Recovered};
 use keyval_messages::ownership::Command;
 use keyval_messages::peer::PeerKey;

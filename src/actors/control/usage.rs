@@ -12,7 +12,7 @@ use keyval_dispatch::mesh::usage::{self, Answers};
 use keyval_messages::client::Reply;
 use keyval_messages::node::usage::{GetPrefixes, GetTraffic, NodePrefixes, PrefixSample, Traffic, UsageRequest};
 use keyval_messages::node::{Call, ServiceResponse};
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 use tokio::sync::mpsc;
 
 use super::reports::{TIMEOUT, ask_all};
@@ -96,8 +96,5 @@ async fn own_prefixes(node: &Arc<Node>, GetPrefixes { rescan }: GetPrefixes) -> 
 }
 
 async fn call<C: Call>(node: &Node, target: NodeId, call: C) -> Result<C::Response, String> {
-    if node.published().is_none_or(|it| it.dictionary.feature_level() < FeatureLevel::USAGE_REPORTS) {
-        return Err("it reports once every node is upgraded".into());
-    }
     node.call(target, call, TIMEOUT).await.map_err(|error| error.to_string())
 }

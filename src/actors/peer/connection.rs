@@ -163,9 +163,8 @@ async fn dispatch(
             continue;
         }
         match envelope::read(&frame, remote.lane)? {
-            None => {}
-            Some(NodeMessage::Chain(frame)) => chain_frames.push(frame),
-            Some(message) => {
+            NodeMessage::Chain(frame) => chain_frames.push(frame),
+            message => {
                 delivered(dispatcher.deliver_frames(remote, chain_frames).await)?;
                 delivered(dispatcher.deliver(remote, message, replies).await)?;
             }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keyval_control::workers::ConnectionPlan;
-use keyval_settings::AllSettings;
+use keyval_settings::Settings;
 
 pub struct ActiveWorkers {
     /// The part of a core from which a worker is saturated. None if all workers are always active.
@@ -13,8 +13,8 @@ pub struct ActiveWorkers {
 }
 
 impl ActiveWorkers {
-    pub fn new(settings: &AllSettings, workers: usize) -> Self {
-        let threshold = settings.node_activate_workers_at.fraction();
+    pub fn new(settings: &Settings, workers: usize) -> Self {
+        let threshold = settings.node.activate_workers_at.fraction();
         let plan =
             if threshold.is_some() { ConnectionPlan::on_first(workers) } else { ConnectionPlan::on_all(workers) };
         Self { threshold, buckets: plan.buckets().iter().copied().map(AtomicUsize::new).collect() }

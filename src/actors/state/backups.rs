@@ -1,6 +1,7 @@
 //! The findings about backups that only this node knows of.
 
-use keyval_control::backups::{BackupStatus, describe_span, describe_time};
+use keyval_control::backups::BackupStatus;
+use keyval_dictionary::backups::{describe_span, describe_time};
 use keyval_messages::ownership::Role;
 use keyval_messages::status::Problem;
 

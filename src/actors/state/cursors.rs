@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::indexes::StoredIndex;
+use keyval_dictionary::indexes::StoredIndex;
 use keyval_search::limits::MAX_CURSORS;
 use keyval_search::{Query, Rows, TermStatistics};
 use keyval_store::search::Reservation;

@@ -1,8 +1,8 @@
 //! Sums up the workers' counters of compression, for the reports to operators and to the commander.
 
 use keyval_control::data_size::DataSize;
-use keyval_control::groups::CompressionLoad;
-use keyval_control::spread::spreads_when_full;
+use keyval_dictionary::groups::CompressionLoad;
+use keyval_dictionary::spread::spreads_when_full;
 use keyval_messages::status::Problem;
 use keyval_types::CompressionMode;
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::node::report::{FlushCommand, FlushDeletion};
 use keyval_types::{Instant, NodeId, RangeId};
 

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::flushes::{FlushEvent, FlushedIndex, RECORD_LIFETIME};
 use keyval_messages::ownership::NodeDescriptor;
 

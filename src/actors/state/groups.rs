@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use keyval_control::groups::{GroupsReport, Learner};
-use keyval_control::memory_rules::{Scope, ScopeUsage};
+use keyval_dictionary::groups::{GroupsReport, Learner};
+use keyval_dictionary::memory_rules::{Scope, ScopeUsage};
 use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
 use keyval_types::NodeId;
 use keyval_wire::codec;

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::heartbeat::{Clocks, Leases};
+use keyval_control::heartbeat::Clocks;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Leases;
 use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_messages::node::{Forecast, HealthProblem};
 use keyval_messages::status::Problem;

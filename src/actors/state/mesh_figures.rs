@@ -13,7 +13,7 @@ use keyval_dispatch::figures::Figures;
 use keyval_dispatch::statistics::CommandId;
 use keyval_dispatch::view::NodeStats;
 use keyval_messages::node::figures::{GetFigures, NodeFigures};
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
@@ -85,9 +85,9 @@ pub async fn survey(node: &Node, request: GetFigures) {
     *last = Arc::new(Survey { ended, has_commands: request.with_commands, nodes });
 }
 
-/// The other nodes that are up and understand the request.
+/// The other nodes that are up.
 fn peers(node: &Node) -> Vec<NodeId> {
-    let observed = node.observed().filter(|it| it.dictionary.feature_level() >= FeatureLevel::STEADY_ENDPOINTS);
+    let observed = node.observed();
     let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
     members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
 }

@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use actix::Message;
-use keyval_control::election::Published;
-use keyval_control::groups::{Evidence, MoveProgress, RangeLoad};
-use keyval_control::memory_rules::{Scope, ScopeUsage};
 use keyval_control::ownership::OrderError;
+use keyval_dictionary::Published;
+use keyval_dictionary::groups::{Evidence, MoveProgress, RangeLoad};
+use keyval_dictionary::memory_rules::{Scope, ScopeUsage};
 use keyval_messages::client::Reply;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::ReportRequest;

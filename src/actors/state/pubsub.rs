@@ -11,8 +11,7 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_broker::{Broker, Effect, Flush, Mesh};
-use keyval_control::compatibility::effective_config;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::pubsub::tracking;
 use keyval_engine::commands::Audience;
 use keyval_messages::node::{BrokerMessage, NodeMessage};
@@ -243,7 +242,7 @@ pub async fn follow_dictionary(node: Arc<Node>) {
                 }
             });
             node.pubsub.peers_changed.notify_waiters();
-            let max_keys = tracking::max_keys(&effective_config(&dictionary));
+            let max_keys = tracking::max_keys(&dictionary.config);
             if !node.pubsub.with(|broker, effects| broker.limit_tracked_keys(max_keys, effects)) {
                 yield_now().await;
                 continue;

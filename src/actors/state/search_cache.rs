@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::indexes::StoredIndex;
-use keyval_engine::documents::parse_definition;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::indexes::StoredIndex;
+use keyval_engine::documents::is_valid_path;
 use keyval_search::{Definition, Error};
 use keyval_store::search::ShardLayout;
 use keyval_types::Database;
@@ -36,7 +36,7 @@ impl SearchCache {
         if let Some(known) = definitions.parsed.get(&index.id) {
             return Ok(known.clone());
         }
-        let definition = Arc::new(parse_definition(&index.arguments)?);
+        let definition = Arc::new(Definition::parse(&index.arguments, &is_valid_path)?);
         definitions.parsed.insert(index.id, definition.clone());
         Ok(definition)
     }

@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-use humantime::format_rfc3339_seconds;
 use keyval_acl::{DEFAULT_USER, PasswordHash};
 use keyval_messages::status::{Problem, TlsStatus};
 use keyval_settings::{ProtectedMode, TlsMode};
 use keyval_types::NodeId;
+use keyval_types::time_text::format_time;
 
 use crate::actors::state::node::Node;
 use crate::actors::state::secrets::RotationStage;
@@ -107,7 +107,7 @@ fn secret_rotation(node: &Node) -> Option<Problem> {
         RotationStage::PreviousUnused(peers) => note(
             "secret-previous-unused",
             format!("every node uses the new mesh.secret; still accepting the old one: {}", with_own(&peers)),
-            if node.settings.mesh_secret_optional {
+            if node.settings.mesh.secret_optional {
                 "remove mesh.secret_optional on each node"
             } else {
                 "remove mesh.previous_secret on each node"
@@ -149,8 +149,7 @@ fn unused_password(node: &Node) -> Option<Problem> {
 fn expiry(tls: &Tls, now: SystemTime) -> Option<Problem> {
     let config = tls.config();
     let lifetime = config.valid_until.duration_since(config.valid_from).unwrap_or_default();
-    let (date, doing) =
-        (format_rfc3339_seconds(config.valid_until), "replace tls.cert and tls.key; no restart is needed");
+    let (date, doing) = (format_time(config.valid_until), "replace tls.cert and tls.key; no restart is needed");
     match config.valid_until.duration_since(now) {
         Ok(left) if left > EXPIRY_WARNING.min(lifetime / 5) => None,
         Ok(_) => Some(note("tls-expiring", format!("this node's certificate expires at {date}"), doing)),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
 use keyval_dispatch::sentinel::basis;
 use tokio::sync::{Notify, OnceCell};
 

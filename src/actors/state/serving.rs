@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::flushes::{RECORD_LIFETIME, Span};
 use keyval_messages::ownership::{NodeDescriptor, ReplicaState};
 use keyval_types::RangeId;

@@ -57,8 +57,6 @@ pub struct WorkerStats {
     pub thread_changes: AtomicU64,
     /// The client connections that this worker serves.
     pub connections: AtomicU64,
-    /// Forwarded writes that a replica of this node has answered in place of the head.
-    pub tail_replies: AtomicU64,
     /// Bytes of changes that are not archived yet.
     pub unarchived: AtomicU64,
     /// The number of changes that are not archived yet.

@@ -9,11 +9,11 @@ use std::thread;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use humantime::format_rfc3339_seconds;
 use keyval_os::clock;
 use keyval_settings::{TlsMode, TlsSettings};
 use keyval_tls::{FileError, HANDSHAKE_BYTE, NodeConfig, NodeFiles};
 use keyval_types::NodeId;
+use keyval_types::time_text::format_time;
 use rustls::{ClientConnection, InvalidMessage, ServerConfig, ServerConnection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -143,7 +143,7 @@ impl Tls {
         let error = loaded.as_ref().err().cloned();
         match loaded {
             Ok(config) => {
-                tracing::info!(expires = %format_rfc3339_seconds(config.valid_until), "reloaded the TLS files");
+                tracing::info!(expires = %format_time(config.valid_until), "reloaded the TLS files");
                 *write(&self.config) = Arc::new(config);
             }
             Err(_) if error == self.reload_error.get() => {}

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_control::compatibility::Compatibility;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
-use keyval_control::spread::Spread;
-use keyval_dispatch::cluster::{followed_by, has_fixed_roles, has_single_head, heads_a_slot};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::compatibility::Compatibility;
+use keyval_dictionary::spread::Spread;
+use keyval_dispatch::cluster::{followed_by, has_single_head, heads_a_slot};
 use keyval_dispatch::connection::{self, CommandOutcome, Need};
 use keyval_dispatch::view::{ConnectionState, Identity, View};
 use keyval_dispatch::{InfoRequest, Spec, info_from, sentinel};
@@ -20,7 +20,7 @@ use crate::actors::state::info;
 use crate::actors::state::mesh_figures;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
-use keyval_control::operations::READ_ONLY;
+use keyval_dictionary::operations::READ_ONLY;
 
 impl Node {
     /// Runs a connection command, with what the node knows beyond the view.
@@ -49,7 +49,7 @@ impl Node {
 
     /// Whether `INFO` and `CONFIG RESETSTAT` cover the whole mesh.
     pub fn reports_on_mesh(&self, endpoint: Endpoint) -> bool {
-        endpoint == Endpoint::Client && self.settings.client_info_scope == ReportScope::Mesh
+        endpoint == Endpoint::Client && self.settings.client.info_scope == ReportScope::Mesh
     }
 
     pub fn info_request(&self, endpoint: Endpoint, state: &ConnectionState, arguments: &[Bytes]) -> InfoRequest {
@@ -112,9 +112,7 @@ pub fn counted_head(dictionary: &Dictionary, me: NodeId, endpoint: Endpoint) -> 
         return None;
     }
     let primary = primary_of(dictionary, me, endpoint);
-    // Without fixed roles, every other cluster port is a replica of the only head.
-    let has_all_slots =
-        has_single_head(dictionary) && (!has_fixed_roles(dictionary) || heads_a_slot(dictionary, primary));
+    let has_all_slots = has_single_head(dictionary) && heads_a_slot(dictionary, primary);
     (!has_all_slots).then_some(primary)
 }
 
@@ -126,7 +124,8 @@ fn identity(node: &Node, published: Option<&Arc<Published>>) -> Identity {
     if let Some(published) = published {
         let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
         identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
-        identity.settings.insert(Compatibility::KEY.to_owned(), Compatibility::of(&published.dictionary).to_string());
+        // The tools of 0.7.0 choose their defaults by it.
+        identity.settings.insert(Compatibility::KEY.to_owned(), published.dictionary.compatibility().to_string());
         identity.settings.insert(READ_ONLY.to_owned(), published.dictionary.operations().is_read_only().to_string());
         identity.settings.insert(Spread::KEY.to_owned(), published.dictionary.spread().to_string());
     }

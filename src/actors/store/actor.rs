@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler, Message};
+use keyval_messages::batch::MemoryMessage;
 use keyval_messages::chain::ChainFrame;
-use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::request::RangeRequest;
 use keyval_store::store::{self, Effect, Input};
 use keyval_types::{Incarnation, NodeId};

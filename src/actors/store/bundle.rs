@@ -5,8 +5,8 @@ use std::sync::Arc;
 use actix::Message;
 use keyval_engine::commands::Call;
 use keyval_messages::batch::BatchMessage;
+use keyval_messages::batch::BatchReplies;
 use keyval_messages::client::Reply;
-use keyval_messages::forwarding::BatchReplies;
 use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{Bundle, Meter};
 use keyval_store::direct::{DirectCall, Execution};
@@ -56,7 +56,7 @@ impl Execute {
         drop(store);
         if waiting > 0 {
             worker.waiting.register_bundle(ticket, self, waiting);
-        } else if !self.bundle.is_left_to_tail() {
+        } else {
             worker.announce_before_replies();
             self.send_back(worker);
         }

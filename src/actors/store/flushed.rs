@@ -14,6 +14,7 @@ use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_messages::node::report::KeptFlushes;
 use keyval_store::inspection::{flushed, take_flush_counts, trim_flushed};
 use keyval_types::{RangeId, Stamp};
+use keyval_wire::codec;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::flush_news::{RangeDeletion, head_of};
@@ -159,7 +160,10 @@ pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
             let page =
                 Worker::visit(&node, worker, move |it| it.read_flushed(RangeId(range), id, after.as_ref())).await;
             match page.flatten() {
-                Some(page) => readers::encode_page(page, readers::FLUSHED_LEVEL),
+                Some(mut page) => {
+                    page.changes = readers::unpack_changes(page.changes);
+                    Reply::bulk(codec::encode(&page))
+                }
                 None => Reply::error("ERR this node does not keep these keys any more"),
             }
         }

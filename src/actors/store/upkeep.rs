@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_control::compatibility::effective_config;
 use keyval_os::allocator::with_compact_allocations;
 use keyval_store::store::upkeep::{self, Defragmentation};
 
@@ -46,7 +45,7 @@ impl Worker {
 
     fn is_active_defrag_on(&self) -> bool {
         self.node.published().is_some_and(|published| {
-            effective_config(&published.dictionary).remembered.get("activedefrag").is_none_or(|value| value == "yes")
+            published.dictionary.config.remembered.get("activedefrag").is_none_or(|value| value == "yes")
         })
     }
 }

@@ -12,8 +12,8 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use keyval_control::dictionary::Dictionary;
 use keyval_control::{heartbeat, ownership};
+use keyval_dictionary::Dictionary;
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::node::NodeMessage;
@@ -346,7 +346,6 @@ impl Worker {
     pub fn perform(&self, effects: impl IntoIterator<Item = Effect>) {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
         self.send_frames();
-        self.deliver_tail_replies();
         self.send_memory_messages();
         self.hand_off_ranges();
         self.start_script_jobs();
@@ -382,15 +381,6 @@ impl Worker {
     pub fn count_send(&self, outbox: &Outbox) {
         if outbox.worker() != Some(self.number) {
             self.count_thread_change();
-        }
-    }
-
-    fn deliver_tail_replies(&self) {
-        loop {
-            let Some(from_tail) = self.store.borrow_mut().take_tail_reply() else { return };
-            let answered = u64::from(from_tail.reply.is_some());
-            self.node.stats[self.number].tail_replies.fetch_add(answered, Ordering::Relaxed);
-            self.send_to_router(from_tail.worker, RawInput::FromTail(from_tail));
         }
     }
 

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use actix::Addr;
 use actix_rt::time::sleep;
-use keyval_control::backups::{Completed, storable_error};
+use keyval_control::backups::storable_error;
+use keyval_dictionary::backups::Completed;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch::Receiver;
 

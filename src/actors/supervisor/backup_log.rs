@@ -8,11 +8,11 @@ use std::time::Duration;
 use actix::Addr;
 use actix_rt::time::{sleep, timeout};
 use keyval_control::backups::storable_error;
-use keyval_control::operations::REPORT_INTERVAL_MS;
+use keyval_dictionary::operations::REPORT_INTERVAL_MS;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Follower, FollowerProgress, Report};
 use keyval_settings::{BackupSettings, Skipped};
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 use tokio::sync::watch::Receiver;
 
 use super::shutdown::order;
@@ -138,8 +138,7 @@ async fn report_regularly(node: &Node, as_of_ms: &AtomicU64, mut failure: Option
 
 /// Without `as_of_ms`, the report says that there is no continuous backup any more.
 async fn report(node: &Node, as_of_ms: Option<u64>, failure: Option<&str>) {
-    let has_level = node.published().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::FOLLOWER_FAILURES);
-    let failure = failure.filter(|_| has_level).map(str::to_owned);
+    let failure = failure.map(str::to_owned);
     let now_ms = node.now().wall_ms;
     // A node that has just taken over has stored nothing yet, but its predecessor has.
     let followers = node.published().map(|it| it.dictionary.operations().followers(now_ms)).unwrap_or_default();

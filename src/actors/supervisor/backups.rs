@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use actix::Addr;
 use actix_rt::time::sleep;
-use keyval_control::backups::{BackupChange, Effect, Input, Scheduler};
+use keyval_control::backups::{Effect, Input, Scheduler};
+use keyval_dictionary::backups::BackupChange;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Role;
 use keyval_settings::BackupSettings;

@@ -10,7 +10,6 @@ use actix_rt::time::{sleep, timeout};
 use keyval_dispatch::sentinel::primary_in_use;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::Report;
-use keyval_types::FeatureLevel;
 
 use super::shutdown::{POLL_INTERVAL, order};
 use crate::actors::state::node::Node;
@@ -32,7 +31,7 @@ fn is_announced(node: &Node) -> bool {
 pub async fn announce(node: &Node) {
     let Some(published) = node.published().filter(|_| node.is_admitted()) else { return };
     let dictionary = &published.dictionary;
-    if dictionary.roster.len() == 1 || dictionary.feature_level() < FeatureLevel::STEADY_ENDPOINTS {
+    if dictionary.roster.len() == 1 {
         return;
     }
     let announced = async {

@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use actix_rt::time::sleep;
-use keyval_control::dictionary::Dictionary;
 use keyval_control::{election, founding};
+use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::Role;
 use keyval_messages::peer::PeerKey;
-use keyval_settings::AllSettings;
+use keyval_settings::Settings;
 use keyval_storage::archive::Archive;
 use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
@@ -45,7 +45,7 @@ pub const WITNESS_CANNOT_FOUND: &str =
 
 /// Everything that is opened before the first actor starts.
 pub struct Resources {
-    pub settings: AllSettings,
+    pub settings: Settings,
     pub environment: Environment,
     pub journal: Journal,
     pub archive: Option<Arc<dyn Archive>>,
@@ -78,7 +78,7 @@ impl Supervisor {
         let Resources { settings, environment, journal, archive, listeners, tls } = resources;
         let context = Context::new();
         let mut me = settings.candidate(journal.identity().node, journal.identity().incarnation);
-        if settings.is_cluster_port_off {
+        if settings.cluster.is_off {
             // Clients and tools would dial the address, at which another program may listen.
             me.addresses.cluster.clear();
         }
@@ -109,7 +109,7 @@ impl Supervisor {
         }
         let level = node.environment.feature_level();
         let mut dictionary = Dictionary::bootstrap_at(level, mesh, node.settings.mesh_settings(), node.me.clone())
-            .founded_with(node.settings.placement_spread);
+            .founded_with(node.settings.placement.spread);
         dictionary.peer_key = Some(PeerKey(node.environment.random()));
         let journal = self.journal();
         let first = election::founding_save(&dictionary);

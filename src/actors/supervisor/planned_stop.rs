@@ -16,7 +16,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A node that is not admitted yet has nothing to hand over.
 pub fn is_enabled(node: &Node) -> bool {
-    node.is_admitted() && !node.settings.node_return_within.is_zero()
+    node.is_admitted() && !node.settings.node.return_within.is_zero()
 }
 
 fn is_announced(node: &Node) -> bool {
@@ -26,7 +26,7 @@ fn is_announced(node: &Node) -> bool {
 /// Returns once this node's dictionary has the stop, and so all stops that were announced before
 /// it.
 pub async fn announce(node: &Node) {
-    let return_within_ms = node.settings.node_return_within.as_millis() as u64;
+    let return_within_ms = node.settings.node.return_within.as_millis() as u64;
     let stop = PlannedStop { incarnation: node.me.incarnation, return_within_ms };
     while !is_announced(node) {
         if let Err(reason) = order(node, MeshOrder::Report(Box::new(Report::Stop(node.me.id, stop)))).await {

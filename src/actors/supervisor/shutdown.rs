@@ -41,7 +41,7 @@ pub async fn close_when_drained(node: Arc<Node>) {
     loop {
         let changed = node.changed();
         if node.is_drained() {
-            let period = node.timing().failure_timeout + node.settings.node_linger;
+            let period = node.timing().failure_timeout + node.settings.node.linger;
             sleep(period).await; // deliberate delay: the redirection period
             if node.is_drained() {
                 return node.close_client_ports();
@@ -127,7 +127,7 @@ fn handover_budget(node: &Node) -> Duration {
 
 /// Serves as before, while load balancers take this node out. Returns for how long.
 async fn linger(node: &Node) -> Duration {
-    let period = node.settings.node_linger.min(node.settings.node.grace / 2);
+    let period = node.settings.node.linger.min(node.settings.node.grace / 2);
     if period.is_zero() || node.mesh().is_none() {
         return Duration::ZERO;
     }

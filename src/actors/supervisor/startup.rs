@@ -98,6 +98,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
 
 pub fn start_election(node: &Arc<Node>, control: &Thread, journal: Journal, recovered: Recovered) {
     let config = election::Config {
+        incarnation: node.me.incarnation,
         me: node.me.id,
         role: node.me.role,
         timing: node.settings.timing(),

@@ -1,7 +1,4 @@
 //! What nodes send each other after the handshake.
-//!
-//! These types are not exported, and are free to change with the feature level. `keyval_wire::legacy` converts them
-//! to and from the released [`PeerMessage`](crate::peer::PeerMessage).
 
 mod broker;
 mod control;

@@ -99,9 +99,8 @@ pub enum ServiceResponse {
     Blocks(PointBatch),
     /// The sender's current figures, in JSON.
     Details(String),
-    /// A response in the encoding of level 9, which does not name its type. No service sends this.
-    /// `keyval_wire::legacy` produces it, and can decode it given the request.
-    Undecoded(String),
+    /// Never sent. It keeps the numbers of the later variants.
+    Retired(String),
     /// A sample of the keys of the sender's plain commands.
     KeyUses(Vec<KeyUse>),
     /// The microseconds that a slow command spent in each phase at the sender.

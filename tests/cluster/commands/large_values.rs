@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
-use crate::proxy::Weather;
+use crate::proxy::LinkState;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The proxy holds 1 MiB at a time, so each transfer of 48 MiB takes longer than a command's 2.5 s.
-const SLOW: Weather = Weather { cut: false, delay: Duration::from_millis(100) };
+const SLOW: LinkState = LinkState { cut: false, delay: Duration::from_millis(100) };
 
 fn settled(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan.hasty().with("KEYVAL__MESH__RANGES", "16"));

@@ -144,11 +144,6 @@ fn pipelines_of_all_kinds_are_answered_in_order() {
     let mesh = Mesh::of(Plan::of(3, 2).spread().with("KEYVAL__REPLICATION__READ_ANY", "true"));
     mesh.until_well(0, 3, Duration::from_secs(30));
     play_at(&mesh, 2);
-    drop(mesh);
-    let plan = Plan::of(3, 2).spread().with("KEYVAL__REPLICATION__READ_ANY", "true");
-    let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MULTI_KEY", "split"));
-    mesh.until_well(0, 3, Duration::from_secs(30));
-    play_at(&mesh, 2);
 }
 
 /// Single commands of different clients are batched, so that their keys are prefetched together.

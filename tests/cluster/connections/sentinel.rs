@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
 use crate::placement::pinned::{self, ask, expect, plan};
-use crate::proxy::Weather;
+use crate::proxy::LinkState;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const NOAUTH: &str = "-NOAUTH Authentication required.";
@@ -129,7 +129,7 @@ fn a_cut_off_primary_names_nobody_and_the_others_replace_it() {
     let old = agreed_primary(&mesh, &[0, 1, 2]);
     let proxy = mesh.proxy.as_ref().expect("a proxy");
     for (from, to) in mesh.others(old).into_iter().flat_map(|other| [(old, other), (other, old)]) {
-        proxy.set(from, to, Weather { cut: true, ..Weather::default() });
+        proxy.set(from, to, LinkState { cut: true, ..LinkState::default() });
     }
     agreed_primary(&mesh, &mesh.others(old));
     until("the cut-off node names nobody", PATIENCE, || ask(&mut connect(&mesh, old), "SENTINEL MASTERS") == "[]");

@@ -1,7 +1,7 @@
 //! The push frames of `CLIENT MAINT_NOTIFICATIONS`: a client that follows only them has the right slot map.
 
 mod fixed_roles;
-mod replicas;
+mod valkey_tools;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::mesh::{Mesh, Plan};
-use crate::proxy::Weather;
+use crate::proxy::LinkState;
 use crate::support::checked_load::CheckedLoad;
 use crate::support::machine_stalls::StallMeter;
 
@@ -64,7 +64,7 @@ fn cut_and_mend(mesh: &Mesh, rule: (usize, u64), directions: &[(usize, usize)]) 
     let places: Vec<usize> = [commander].into_iter().chain(mesh.others(commander)).collect();
     let proxy = mesh.proxy.as_ref().expect("this mesh has one");
     for (from, to) in directions {
-        proxy.set(places[*from], places[*to], Weather { cut: true, ..Weather::default() });
+        proxy.set(places[*from], places[*to], LinkState { cut: true, ..LinkState::default() });
     }
     let (start, mut seen) = (Instant::now(), vec![rule]);
     while start.elapsed() < LAST {

@@ -11,7 +11,7 @@ use crate::client::{Client, Reply};
 use crate::copying::backup::verify;
 use crate::failover::repair::fill;
 use crate::mesh::{Mesh, Plan, until};
-use crate::proxy::Weather;
+use crate::proxy::LinkState;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -70,8 +70,8 @@ fn filled(plan: Plan, keys: usize) -> (Mesh, usize, usize) {
 fn cut_off(mesh: &Mesh, head: usize) {
     let proxy = mesh.proxy.as_ref().expect("the mesh has a proxy");
     for other in mesh.others(head) {
-        proxy.set(head, other, Weather { cut: true, ..Weather::default() });
-        proxy.set(other, head, Weather { cut: true, ..Weather::default() });
+        proxy.set(head, other, LinkState { cut: true, ..LinkState::default() });
+        proxy.set(other, head, LinkState { cut: true, ..LinkState::default() });
     }
 }
 

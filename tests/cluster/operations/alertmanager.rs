@@ -111,11 +111,14 @@ fn a_real_alertmanager_fires_and_resolves_an_incident() {
     let mesh = start(alertmanager.plan(1));
     let at = &mesh.nodes[0].client;
     let client = &mut connect(at);
-    // The second round starts the same incident again, with the defaults of an upgraded mesh.
-    for (compatibility, name) in [("0.6", "KeyvalProblem"), ("0.5", "KeyvalIncident")] {
-        run(client, &format!("MESH CONFIGURE compatibility {compatibility}\nMESH MIRROR REPORT east 300000"));
+    // The second round starts the same incident again.
+    for _ in 0..2 {
+        run(client, "MESH MIRROR REPORT east 300000");
         let labels = &alertmanager.until_firing("Status shows mirror-behind")["labels"];
-        assert_eq!([&labels["alertname"], &labels["kind"], &labels["problem"]], [name, "problem", "mirror-behind"]);
+        assert_eq!(
+            [&labels["alertname"], &labels["kind"], &labels["problem"]],
+            ["KeyvalProblem", "problem", "mirror-behind"]
+        );
         run(client, "MESH MIRROR FORGET east");
         until("the alert is resolved", PATIENCE, || alertmanager.firing("mirror-behind").is_none());
     }

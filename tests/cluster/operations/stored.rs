@@ -118,14 +118,13 @@ fn stored_scheduled_backups_are_listed_and_restore_users_settings_and_groups() {
         for rule in ["db3:policy=noeviction,limit=67108864", "group_mail:policy=volatile-ttl,limit=0"] {
             assert!(info.contains(&format!("memory_rule_{rule}")), "{info}");
         }
-        let compatibility = format!("[compatibility {}]", fixture.strip_suffix(".0-operations").unwrap_or("0.3"));
         let exchanges = [
             ("GET name", "db3"),
             ("SELECT 0", "OK"),
             ("GET mail:1", "hello"),
             ("CONFIG GET maxmemory-policy", "[maxmemory-policy allkeys-lru]"),
             ("CONFIG GET hz", "[hz 20]"),
-            ("CONFIG GET compatibility", compatibility.as_str()),
+            ("CONFIG GET compatibility", "[compatibility 0.7]"),
             ("AUTH reader fixture", "OK"),
             ("GET name", "db0"),
             ("DBSIZE", "-NOPERM User reader has no permissions to run the 'dbsize' command"),

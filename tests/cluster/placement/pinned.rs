@@ -224,7 +224,6 @@ fn backups_exports_and_dumps_keep_each_key_in_its_database() {
     {
         assert_eq!(source.ctl(0, command).expect("a summary")["keys"], 6, "{command:?}");
     }
-    assert!(ask(&mut source.client(0), "MESH FOLLOW 0").starts_with("-ERR this mesh has pinned databases"));
     source.kill_all();
     let succeeds =
         |arguments: &[&str]| Command::new(binary()).args(arguments).output().expect("it runs").status.success();

@@ -6,11 +6,10 @@ use std::net::TcpStream;
 
 use bytes::BytesMut;
 use keyval_messages::peer::{Lane, PROTOCOL, PeerRefusal};
-use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
+use keyval_types::{Incarnation, MeshId, NodeId, Version};
 use keyval_wire::handshake::{Caller, LocalState, key_of_password};
 
 use super::*;
-use crate::upgrades::rolling::builds;
 
 const PLAIN: Access = Access(None);
 
@@ -128,36 +127,6 @@ fn a_password_is_added_and_changed_node_by_node() {
     PLAIN.until_settled(&mesh, &[0, 1, 2, joiner]);
     assert_eq!(PLAIN.connect(&mesh, joiner).unwrap().call(&["GET", "key"]).unwrap(), bulk("value"));
     assert_locked_out(&mut mesh, Some("first"));
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn an_upgrade_from_0_1_0_closes_the_peer_port() {
-    let (old, new) = builds();
-    let mut mesh = Mesh::without_nodes(plan(3).with("KEYVAL__ARCHIVE__MODE", "behind"));
-    mesh.binary = old;
-    start(&mut mesh, "right");
-    PLAIN.connect(&mesh, 0).unwrap().call(&["SET", "key", "value"]).unwrap();
-    let stopped = [0, 1, 2];
-    for node in stopped {
-        mesh.terminate(node);
-    }
-    until_every(POLL, "all nodes have stopped", TIMEOUT, || stopped.iter().all(|node| mesh.is_gone(*node)));
-    mesh.binary = new;
-    for node in stopped {
-        mesh.restart(node);
-    }
-    until_every(POLL, "the level is committed", TIMEOUT, || {
-        let level = |node| Some(PLAIN.status(&mesh, node)?.feature_level?.committed);
-        (0..3).all(|node| level(node) == Some(FeatureLevel::HIGHEST.0))
-    });
-    assert!(!PLAIN.has_problem(&mesh, 0, "peer-port-open"));
-
-    PLAIN.until_settled(&mesh, &[0, 1, 2]);
-    restart_with(&mut mesh, 1, &[(PASSWORD, "changed")]);
-    PLAIN.until_settled(&mesh, &[0, 1, 2]);
-    assert_eq!(PLAIN.connect(&mesh, 1).unwrap().call(&["GET", "key"]).unwrap(), bulk("value"));
-    assert_locked_out(&mut mesh, None);
 }
 
 #[test]

@@ -32,7 +32,8 @@ fn local_ctl_and_restore_work_over_tls() {
     connection.call(&["FLUSHALL"]).unwrap();
     run(&["restore", &backup]);
     assert_eq!(connection.call(&["GET", "key"]).unwrap(), bulk("value"));
-    run(&["chaos", "--for", "1s"]);
+    let mut chaos = crate::mesh::lab();
+    succeeded(chaos.args(["chaos", "--for", "1s", "--tls-name", "db.example"]).args(flags).output().unwrap());
 }
 
 #[test]
@@ -42,7 +43,7 @@ fn chaos_cuts_encrypted_peer_links() {
     let identity = ca.node("node");
     let flags = ["--cacert", &ca.file, "--cert", &identity.cert, "--key", &identity.key];
     let arguments = ["chaos", "--nodes", "3", "--for", "10s", "--seed", "3", "--faults", "cut", "--json"];
-    let output = keyval(&[&arguments[..], &flags].concat(), &[("KEYVAL__MESH__RANGES", "16")]);
+    let output = crate::mesh::lab().args(arguments).args(flags).env("KEYVAL__MESH__RANGES", "16").output().unwrap();
     let outcome: Value = serde_json::from_str(&succeeded(output)).unwrap();
     assert!(outcome["good"] == true && outcome["faults"][0].is_object(), "{outcome}");
 }

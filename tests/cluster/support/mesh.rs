@@ -23,7 +23,7 @@ use serde_json::Value;
 
 use crate::client::{Client, Reply};
 use crate::proxy::Proxy;
-use crate::upgrades::releases::{is_released_binary, predates_packing};
+use crate::upgrades::releases::is_released_binary;
 use machine::Ports;
 pub use machine::wait_for_room;
 
@@ -414,9 +414,6 @@ impl Mesh {
             .envs(&node.settings)
             .stdin(Stdio::null())
             .stdout(Stdio::null());
-        if predates_packing(&self.binary) {
-            command.env_remove(SPREAD);
-        }
         command
     }
 
@@ -577,6 +574,13 @@ impl Drop for Mesh {
             let _ = local.wait();
         }
     }
+}
+
+/// `keyval-lab`, which runs the binary under test. `cargo test --test cluster` builds it beside `keyval`.
+pub fn lab() -> Command {
+    let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_keyval")).with_file_name("keyval-lab"));
+    command.args(["--keyval", binary()]);
+    command
 }
 
 /// The binary under test: the one built with the tests, or another that `KEYVAL_BINARY` names.

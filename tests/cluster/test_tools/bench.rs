@@ -1,15 +1,15 @@
-//! `keyval bench` runs a few cases of each main part against keyval alone, and reports them. No test asserts a speed.
+//! `keyval-lab bench` runs a few cases of each main part against keyval alone, and reports them. No test asserts a speed.
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
-use crate::mesh::wait_for_room;
+use crate::mesh::{lab, wait_for_room};
 
-/// Runs `keyval bench` in `folder`, where it finds no Redis, and only the given Valkey.
+/// Runs `keyval-lab bench` in `folder`, where it finds no Redis, and only the given Valkey.
 fn bench(folder: &Path, valkey: &str, arguments: &[&str]) -> Output {
     wait_for_room();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_keyval"));
+    let mut command = lab();
     command.current_dir(folder).envs([("PATH", ""), ("KEYVAL_REDIS", ""), ("KEYVAL_VALKEY", valkey)]);
     command.env("KEYVAL__MESH__RANGES", "16").arg("bench").args(arguments).output().unwrap()
 }

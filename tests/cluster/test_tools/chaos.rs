@@ -1,19 +1,19 @@
-//! Tests `keyval chaos` itself: it reports no violation on a correct mesh, and detects a key that another client changes.
+//! Tests `keyval-lab chaos` itself: it reports no violation on a correct mesh, and detects a key that another client changes.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::client::Reply;
-use crate::mesh::{Mesh, Plan, binary, until};
+use crate::mesh::{Mesh, Plan, lab, until};
 use crate::placement::pinned;
 
-/// Starts `keyval chaos` with these arguments.
+/// Starts `keyval-lab chaos` with these arguments.
 fn chaos(arguments: &[&str]) -> Child {
-    let mut command = Command::new(binary());
+    let mut command = lab();
     command.arg("chaos").args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().expect("chaos starts")
 }

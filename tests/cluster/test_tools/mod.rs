@@ -1,4 +1,4 @@
-//! The tools that test a mesh: `keyval bench` and `keyval chaos`.
+//! The tools that test a mesh: `keyval-lab bench` and `keyval-lab chaos`.
 
 pub mod bench;
 pub mod chaos;

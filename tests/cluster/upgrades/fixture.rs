@@ -307,11 +307,11 @@ fn a_data_directory_of_0_3_0_keeps_all_its_state() {
 fn assert_keeps_the_state_of_level_10(fixture: &str) {
     let mesh = assert_keeps_all_its_state(fixture);
     assert_has_memory_rules(&mesh);
-    expect(&mut connect(&mesh.nodes[0].client, 0), &[("CONFIG GET compatibility", "[compatibility 0.3]")]);
+    expect(&mut connect(&mesh.nodes[0].client, 0), &[("CONFIG GET compatibility", "[compatibility 0.7]")]);
 }
 
 #[test]
-fn a_data_directory_of_feature_level_10_keeps_its_compatibility_too() {
+fn a_data_directory_of_feature_level_10_keeps_all_its_state() {
     assert_keeps_the_state_of_level_10("state-10");
 }
 
@@ -333,6 +333,11 @@ fn a_data_directory_of_feature_level_11_keeps_all_its_state() {
 #[test]
 fn a_data_directory_of_feature_level_12_keeps_all_its_state() {
     assert_keeps_the_state_of_level_10("state-12");
+}
+
+#[test]
+fn a_data_directory_of_feature_level_14_keeps_all_its_state() {
+    assert_keeps_the_state_of_level_10("state-14");
 }
 
 #[test]

@@ -12,13 +12,13 @@ use crate::client::Reply;
 use crate::copying::backup::verify;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::upgrades::fixture::{assert_serves_fixture, start_fixture};
-use crate::upgrades::releases::{Release, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7};
+use crate::upgrades::releases::V0_6;
 use crate::upgrades::rolling::{assert_exits_with, replace};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
 const CLIENTS: usize = 16;
-const ADVICE: &str = "upgrade all nodes to 0.6.0 first. Or stop all nodes";
+const ADVICE: &str = "upgrade all nodes to 0.7.0 first. Or stop all nodes";
 
 fn until_level(mesh: &Mesh, level: FeatureLevel) {
     until_every(POLL, &format!("the mesh is at feature level {level}"), TIMEOUT, || {
@@ -48,9 +48,9 @@ fn assert_transfers_are_whole(mesh: &Mesh) {
     }
 }
 
-/// Drops the third node, which has held the mesh at its release's level, or at the lowest that serves.
-fn drop_the_absent_node(mesh: &Mesh, release: Release) {
-    until_level(mesh, release.level.max(FeatureLevel::OLDEST_LIVE));
+/// Drops the third node, which has held the mesh at the lowest level that serves.
+fn drop_the_absent_node(mesh: &Mesh) {
+    until_level(mesh, FeatureLevel::OLDEST_LIVE);
     until_every(POLL, "the absent node is dropped", TIMEOUT, || {
         let _ = mesh.ask(0, &["MESH", "DROP", "node-3"]);
         mesh.roster_size(0) == Some(2)
@@ -59,8 +59,8 @@ fn drop_the_absent_node(mesh: &Mesh, release: Release) {
     until_level(mesh, FeatureLevel::HIGHEST);
 }
 
-fn assert_crashed_mesh_opens(release: Release) {
-    let fixture = &format!("{}-crash", release.version);
+fn assert_crashed_mesh_opens(version: &str) {
+    let fixture = &format!("{version}-crash");
     let mesh = start_fixture(binary().as_ref(), fixture, 3);
     assert_transfers_are_whole(&mesh);
     mesh.until_well(0, 3, TIMEOUT);
@@ -73,54 +73,56 @@ fn assert_crashed_mesh_opens(release: Release) {
         reply.is_ok_and(|reply| !matches!(reply, Reply::Error(_)))
     });
     assert_transfers_are_whole(&mesh);
-    drop_the_absent_node(&mesh, release);
+    drop_the_absent_node(&mesh);
     assert_transfers_are_whole(&mesh);
     assert_eq!(verify(&mesh)["keys"], 2 * CLIENTS);
 }
 
 #[test]
 fn the_prepared_transactions_of_0_2_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens(V0_2);
+    assert_crashed_mesh_opens("0.2.0");
 }
 
 #[test]
 fn the_prepared_transactions_of_0_3_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens(V0_3);
+    assert_crashed_mesh_opens("0.3.0");
 }
 
 #[test]
 fn the_prepared_transactions_of_0_4_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens(V0_4);
+    assert_crashed_mesh_opens("0.4.0");
 }
 
 #[test]
 fn the_prepared_transactions_of_0_5_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens(V0_5);
+    assert_crashed_mesh_opens("0.5.0");
 }
 
 #[test]
 fn the_prepared_transactions_of_0_6_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens(V0_6);
+    assert_crashed_mesh_opens("0.6.0");
 }
 
 #[test]
 fn the_prepared_transactions_of_0_7_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens(V0_7);
+    assert_crashed_mesh_opens("0.7.0");
 }
 
 #[test]
 fn two_of_three_data_directories_of_0_1_0_serve_every_key() {
     let mesh = start_fixture(binary().as_ref(), "0.1.0", 2);
     assert_eq!(counter(&mesh, "counter"), 42);
-    drop_the_absent_node(&mesh, V0_1);
+    drop_the_absent_node(&mesh);
     assert_serves_fixture(&mesh, mesh.folder());
 }
 
 /// An upgraded node and a new one exit, and the release goes on with the data. A full stop then upgrades the mesh.
-fn assert_needs_a_full_stop(release: Release) {
-    let old = release.binary();
+#[test]
+#[ignore = "upgrade: make test-long"]
+fn a_mesh_of_0_6_0_needs_a_full_stop() {
+    let old = V0_6.binary();
     let new = PathBuf::from(binary());
-    let mut mesh = start_fixture(&old, release.version, 3);
+    let mut mesh = start_fixture(&old, V0_6.version, 3);
     (0..3).for_each(|node| mesh.until_well(node, 3, TIMEOUT));
 
     replace(&mut mesh, 1, &new);
@@ -138,61 +140,20 @@ fn assert_needs_a_full_stop(release: Release) {
     (0..3).for_each(|node| mesh.restart(node));
     (0..3).for_each(|node| mesh.until_well(node, 3, TIMEOUT));
     assert_serves_fixture(&mesh, mesh.folder());
-    let kept = if release.level < V0_3.level { "0.2" } else { &release.version[..3] };
-    assert_eq!(mesh.ctl(0, &["compatibility"]).expect("a report")["compatibility"], kept);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_1_0_needs_a_full_stop() {
-    assert_needs_a_full_stop(V0_1);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_2_0_needs_a_full_stop() {
-    assert_needs_a_full_stop(V0_2);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_3_0_needs_a_full_stop() {
-    assert_needs_a_full_stop(V0_3);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_4_0_needs_a_full_stop() {
-    assert_needs_a_full_stop(V0_4);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_5_0_needs_a_full_stop() {
-    assert_needs_a_full_stop(V0_5);
 }
 
 #[test]
 #[ignore = "upgrade: make test-long"]
-fn a_node_exits_beside_0_6_0_while_an_absent_node_holds_the_mesh_at_level_11() {
-    let mut mesh = start_fixture(&V0_6.binary(), "0.3.0", 2);
-    assert_eq!(counter(&mesh, "counter"), 42);
-    replace(&mut mesh, 1, &PathBuf::from(binary()));
-    assert_exits_with(&mut mesh, 1, ADVICE);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn the_sole_voter_of_a_running_mesh_of_0_3_0_exits_before_it_raises_the_level() {
+fn the_sole_voter_of_a_running_mesh_of_0_6_0_exits_before_it_raises_the_level() {
     let mut mesh = Mesh::without_nodes(Plan::of(2, 2).with("KEYVAL__ELECTION__VOTERS", "1"));
-    mesh.binary = V0_3.binary();
+    mesh.binary = V0_6.binary();
     mesh.add(0);
     mesh.add(0);
     mesh.until_well(0, 2, TIMEOUT);
     replace(&mut mesh, 0, binary().as_ref());
     assert_exits_with(&mut mesh, 0, ADVICE);
-    mesh.binary = V0_3.binary();
+    mesh.binary = V0_6.binary();
     mesh.restart(0);
     mesh.until_well(0, 2, TIMEOUT);
-    until_level(&mesh, V0_3.level);
+    until_level(&mesh, V0_6.level);
 }

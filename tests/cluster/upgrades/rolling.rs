@@ -13,7 +13,7 @@ use crate::client::{Client, Reply};
 use crate::copying::backup::verify;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::support::background_threads::{BackgroundThreads, StopSignal};
-use crate::upgrades::releases::{Release, V0_1, V0_6, V0_7};
+use crate::upgrades::releases::{Release, V0_7};
 
 const NODES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -21,11 +21,6 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// The keys whose writes were acknowledged, for each node that they were sent to. A key is its own value.
 type Acknowledged = [Mutex<Vec<String>>; NODES];
-
-/// The binaries of 0.1.0 and of this build.
-pub fn builds() -> (PathBuf, PathBuf) {
-    (V0_1.binary(), binary().into())
-}
 
 fn plan() -> Plan {
     Plan::of(NODES, 2).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__MESH__RANGES", "64")
@@ -177,8 +172,6 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
         }
     }
     assert_eq!(verify(&mesh)["well"], true);
-    let kept = release.version.strip_suffix(".0").expect("the first release of its series");
-    assert_eq!(mesh.ctl(0, &["compatibility"]).expect("a report")["compatibility"], kept);
 
     mesh.binary = old;
     let joiner = mesh.add(0);
@@ -192,22 +185,16 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
 
 #[test]
 #[ignore = "upgrade: make test-long"]
-fn a_mesh_of_0_6_0_is_upgraded_node_by_node_without_losing_a_write() {
-    assert_upgrades_without_losing_a_write(V0_6);
-}
-
-#[test]
-#[ignore = "upgrade: make test-long"]
 fn a_mesh_of_0_7_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_7);
 }
 
 #[test]
-#[ignore = "weekly: make test-weekly"]
+#[ignore = "upgrade: make test-long"]
 fn the_released_build_refuses_a_snapshot_of_a_higher_level() {
     let mut mesh = Mesh::without_nodes(plan());
     mesh.add(0);
     until("the mesh is founded", TIMEOUT, || level(&mesh, 0)["committed"] == FeatureLevel::HIGHEST.0);
-    replace(&mut mesh, 0, &builds().0);
-    assert_exits_with(&mut mesh, 0, "needs a keyval that supports feature level");
+    replace(&mut mesh, 0, &V0_7.binary());
+    assert_exits_with(&mut mesh, 0, "upgrade this node");
 }

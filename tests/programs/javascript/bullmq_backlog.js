@@ -1,4 +1,4 @@
-// Adds a shop's jobs and leaves them waiting, as a sample for `keyval bench run compression`. Arguments: URL COUNT.
+// Adds a shop's jobs and leaves them waiting, as a sample for `keyval-lab bench run compression`. Arguments: URL COUNT.
 
 const { randomBytes, randomInt, randomUUID } = require("node:crypto");
 const { Queue } = require("bullmq");

@@ -1,4 +1,4 @@
-"""Sends a shop's tasks to no worker, as a sample for `keyval bench run compression`. Arguments: URL COUNT."""
+"""Sends a shop's tasks to no worker, as a sample for `keyval-lab bench run compression`. Arguments: URL COUNT."""
 
 import sys
 from random import choice, choices, randrange

@@ -25,9 +25,6 @@ use workloads::{KEYS, VALUE_BYTES, Workload};
 /// The name of this part in results files.
 pub(super) const PART: &str = "cross-range";
 
-/// The name of the mesh that splits multi-key commands by range.
-pub(super) const SPLIT: &str = "split";
-
 /// The time from one node to another in the delayed cases, and what their names end with.
 const DELAY: Duration = Duration::from_millis(1);
 const DELAYED: &str = " at 1 ms";
@@ -66,19 +63,15 @@ impl<'a> Bench<'a> {
             [vec![workloads::msetnx()], workloads::scripts_and_transactions(), vec![workloads::mget()]].concat(),
             "",
         );
-        let splittable = self.select(vec![workloads::mset()], "");
-        if atomic.is_empty() && splittable.is_empty() && !large_copies::is_wanted(self.stage) {
+        let multi_key = self.select(vec![workloads::mset()], "");
+        if atomic.is_empty() && multi_key.is_empty() && !large_copies::is_wanted(self.stage) {
             return Ok(());
         }
         let mesh = self.start(self.lay_out(&[])?)?;
         results.met(&mesh);
         let peers: Vec<&Peer> = [&mesh].into_iter().chain(valkey).collect();
         self.measure_all(atomic, &peers, results)?;
-        if !splittable.is_empty() {
-            let mut split = self.start(self.lay_out(&[("client.multi_key", "split")])?)?;
-            split.name = SPLIT.to_owned();
-            self.measure_all(splittable, &[&peers[..], &[&split]].concat(), results)?;
-        }
+        self.measure_all(multi_key, &peers, results)?;
         large_copies::run(self.stage, &peers, results)
     }
 

@@ -3,6 +3,7 @@
 //! gRPC would cost etcd less per request, so the measured rate is a lower bound.
 
 use super::protocol::{Op, key_name};
+use base64::prelude::{BASE64_STANDARD, Engine};
 
 /// Puts with values of one size.
 #[derive(Clone, Debug)]
@@ -14,11 +15,11 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// `host` is the gateway's `host:port`.
     pub(crate) fn new(host: &str, value: usize) -> Self {
-        Self { value: base64(&vec![b'x'; value]), host: host.to_owned() }
+        Self { value: BASE64_STANDARD.encode(vec![b'x'; value]), host: host.to_owned() }
     }
 
     pub(super) fn encode(&self, op: Op, output: &mut Vec<u8>) {
-        let body = format!("{{\"key\":\"{}\",\"value\":\"{}\"}}", base64(&key_name(op.key)), self.value);
+        let body = format!("{{\"key\":\"{}\",\"value\":\"{}\"}}", BASE64_STANDARD.encode(key_name(op.key)), self.value);
         let head = format!("POST /v3/kv/put HTTP/1.1\r\nHost: {}\r\nContent-Length: {}\r\n\r\n", self.host, body.len());
         output.extend_from_slice(head.as_bytes());
         output.extend_from_slice(body.as_bytes());
@@ -39,31 +40,10 @@ impl Etcd {
     }
 }
 
-fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let letter = |number: u32, shift: u32| char::from(LETTERS[(number >> shift) as usize & 63]);
-    let three = |part: &[u8]| {
-        let byte = |place: usize| u32::from(part.get(place).copied().unwrap_or_default());
-        let number = byte(0) << 16 | byte(1) << 8 | byte(2);
-        let third = if part.len() > 1 { letter(number, 6) } else { '=' };
-        let fourth = if part.len() > 2 { letter(number, 0) } else { '=' };
-        [letter(number, 18), letter(number, 12), third, fourth]
-    };
-    bytes.chunks(3).flat_map(three).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::protocol::Verb;
     use super::*;
-
-    #[test]
-    fn base64_matches_known_values() {
-        assert_eq!(
-            ["", "f", "fo", "foo", "foob"].map(|text| base64(text.as_bytes())),
-            ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]
-        );
-    }
 
     #[test]
     fn a_reply_ends_at_its_content_length() {

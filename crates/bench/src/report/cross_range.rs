@@ -2,7 +2,7 @@
 
 use super::format::{label, plain, short, spread, table};
 use super::{newest, newest_with};
-use crate::cross_range::{PART, SPLIT};
+use crate::cross_range::PART;
 use crate::results::{Case, Figures, LargeCopy, Results};
 
 const HEADING: &str = "## Across ranges\n\nThe same set-up, in database 0. [Cross-range loads](benchmarks.md#cross-range-loads) describes each load.\n\n";
@@ -13,8 +13,7 @@ pub(super) const ABSENT: &str = "–";
 pub(super) fn section(runs: &[Results]) -> String {
     let timed = newest_with(runs, PART);
     let copies = newest(runs, |run| !run.large_copies.is_empty());
-    let tables: String =
-        [timed.map(loads), timed.and_then(against_split), copies.map(large_copies)].into_iter().flatten().collect();
+    let tables: String = [timed.map(loads), copies.map(large_copies)].into_iter().flatten().collect();
     if tables.is_empty() { tables } else { format!("{HEADING}{tables}") }
 }
 
@@ -45,12 +44,6 @@ fn loads(run: &Results) -> String {
         "CPU, keyval / Valkey",
     ];
     table(&head, run.cases_of(PART).map(row))
-}
-
-fn against_split(run: &Results) -> Option<String> {
-    let row = |case: &Case| vec![plain(&case.what), cpu(case, "keyval"), cpu(case, SPLIT), cpu_ratio(case, SPLIT)];
-    let rows: Vec<_> = run.cases_of(PART).filter(|case| case.ratios.contains_key(SPLIT)).map(row).collect();
-    (!rows.is_empty()).then(|| table(&["CPU by `client.multi_key`, µs", "Atomic", "Split", "Atomic / split"], rows))
 }
 
 fn large_copies(run: &Results) -> String {

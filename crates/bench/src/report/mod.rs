@@ -1,4 +1,4 @@
-//! `keyval bench report`: turns results files into tables and charts.
+//! `keyval-lab bench report`: turns results files into tables and charts.
 //!
 //! The README has the headline, and docs/performance.md the overview; only the text between two
 //! marks of each is replaced. docs/internals/results.md has the single cases, and is written whole.
@@ -28,10 +28,10 @@ use keyval_os::output::say;
 
 pub(crate) use other_parts::distinct;
 
-const BEGIN: &str = "<!-- results: written by keyval bench report -->";
+const BEGIN: &str = "<!-- results: written by keyval-lab bench report -->";
 const END: &str = "<!-- end of results -->";
 
-const DETAILS_HEADING: &str = "# Benchmark results\n\n`keyval bench report` writes this page. \
+const DETAILS_HEADING: &str = "# Benchmark results\n\n`keyval-lab bench report` writes this page. \
 [Performance](../performance.md) has the overview, and [Benchmarks](benchmarks.md) the method.\n\n";
 
 const NOT_MEASURED: &str = "Not measured yet. `make bench` fills this in.\n\n";
@@ -295,17 +295,15 @@ mod tests {
     }
 
     #[test]
-    fn cross_range_loads_show_their_errors_and_both_ratios() {
+    fn cross_range_loads_show_their_errors_and_ratios() {
         let mut mget = measured("cross-range", "MGET of ten keys", 1, 3.0);
         mget.peers.get_mut("keyval").unwrap().errors = 7;
-        mget.ratios.insert("split".into(), Ratios { cpu: Spread::of(vec![1.25]), ..Ratios::default() });
         let mut run = run_with(&[mget], &json!([]));
         let (what, peer) = ("COPY within a range".into(), "keyval".into());
         let (seconds, longest_wait_ms) = (Spread::of(vec![2.0]), Spread::of(vec![40.0]));
         run.large_copies.push(LargeCopy { what, peer, elements: 1_000, seconds, longest_wait_ms, errors: 0 });
         let expected = [
             "| MGET of ten keys | 50 | 0.00 | 0.00 | 7 | 3.00 | 1.00 | 3.00 (3.00 to 3.00) |\n",
-            "| MGET of ten keys | 3.00 | – | 1.25 (1.25 to 1.25) |\n",
             "| COPY within a range, 1000 members | keyval | 2.00 | 40.0 (40.0 to 40.0) | 0 |\n",
         ];
         assert_page_has(&[run], &expected);

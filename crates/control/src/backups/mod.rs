@@ -12,14 +12,9 @@
 //! - One node checks that the last backup can still be read. If not, that node takes another, and so becomes the runner.
 
 mod report;
-mod schedule;
 mod scheduler;
-mod state;
 #[cfg(test)]
 mod tests;
 
-pub use keyval_messages::node::backup_change::{Attempt, BackupChange, Completed, Failure, Plan};
-pub use report::{BackupStatus, FullStatus, describe_span, describe_time};
-pub use schedule::{Schedule, TimeZone};
+pub use report::{BackupStatus, FullStatus};
 pub use scheduler::{Effect, Input, Scheduler, storable_error};
-pub use state::Backups;

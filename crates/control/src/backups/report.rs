@@ -1,16 +1,14 @@
 //! What `MESH STATUS` and the metrics report about the scheduled backups.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use keyval_messages::status::{Problem, Status};
 use serde::{Deserialize, Serialize};
 
-use super::{Attempt, Completed, Failure, Plan, Schedule};
 use crate::data_size::DataSize;
-use crate::dictionary::Dictionary;
-use crate::election::Published;
-use crate::operations::FollowerStatus;
 use crate::spread::ShardsStatus;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::backups::{Attempt, Completed, Failure, Plan, Schedule, describe_span, describe_time};
+use keyval_dictionary::operations::FollowerStatus;
 
 /// A backup may be late by one period of its schedule, within these bounds, plus twice the duration of the last one.
 const MIN_GRACE_MS: u64 = 30_000;
@@ -19,19 +17,16 @@ const MAX_GRACE_MS: u64 = 3_600_000;
 /// How long backups are reported as overdue after the last node with a schedule has left the roster.
 const ORPHANED_MS: u64 = 7 * 86_400_000;
 
-/// The last second that RFC 3339 can express.
-const MAX_TIME_MS: u64 = 253_402_300_799_000;
-
 /// The reply to `MESH STATUS`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FullStatus {
-    /// The fields of release 0.2.0.
+    /// The state of the mesh.
     #[serde(flatten)]
     pub status: Status,
     /// Absent if no backups are scheduled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
-    /// Absent before the node has joined a mesh, and before release 0.4.0.
+    /// Absent before the node has joined a mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<ShardsStatus>,
     /// The number of search indexes in all databases. Absent if there are none.
@@ -44,7 +39,7 @@ pub struct FullStatus {
     /// released tools hold a rolling restart for any problem that they do not know.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<Problem>,
-    /// The data of the asked node. Absent before release 0.6.0.
+    /// The data of the asked node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<DataSize>,
     /// The Unix time in milliseconds at which ranges last lost all their replicas, while the history has that event.
@@ -182,16 +177,4 @@ impl BackupStatus {
 
 fn problem(code: &str, what: String, doing: String) -> Problem {
     Problem { code: code.into(), grave: false, what, doing }
-}
-
-/// Unix milliseconds as an RFC 3339 time.
-pub fn describe_time(wall_ms: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(wall_ms.min(MAX_TIME_MS))).to_string()
-}
-
-/// Milliseconds in their two largest units, as in `3h 5m`.
-pub fn describe_span(ms: u64) -> String {
-    let rounded = if ms < 1000 { ms } else { ms - ms % 1000 };
-    let text = humantime::format_duration(Duration::from_millis(rounded)).to_string();
-    text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now};
+use keyval_types::{Incarnation, Instant, NodeId, Now, time_text};
 
-use super::{Attempt, BackupChange, Backups, Completed, Failure, Plan, Schedule};
-use crate::Machine;
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::backups::{Attempt, BackupChange, Backups, Completed, Failure, Plan, Schedule};
+use keyval_types::Machine;
 
 /// A change that does not show in the dictionary within this time is proposed again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -159,7 +159,7 @@ impl Scheduler {
         if ended.is_some_and(|work| work.result.is_none()) {
             effects.push(Effect::Cancel);
         }
-        if !is_admitted || dictionary.feature_level() < FeatureLevel::KEY_GROUPS {
+        if !is_admitted {
             return;
         }
         let suspect_since = self.suspect_since.take();
@@ -219,7 +219,7 @@ impl Scheduler {
         });
         if work.result.is_none() && now.instant.since(work.started) >= work.time_limit {
             effects.push(Effect::Cancel);
-            let limit = humantime::format_duration(work.time_limit);
+            let limit = time_text::format_duration(work.time_limit);
             work.result = Some(Err(format!("it did not finish within {limit}; does the target hang?")));
         }
         self.deadline = Some(work.started + work.time_limit);

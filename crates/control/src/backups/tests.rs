@@ -8,10 +8,11 @@ use keyval_messages::ownership::{Applied, Cause, Command, MemberState, MeshSetti
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, Term};
 
 use super::*;
-use crate::Machine;
-use crate::dictionary::tests::candidate;
-use crate::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
-use crate::election::Published;
+use keyval_dictionary::Published;
+use keyval_dictionary::backups::{BackupChange, Completed, Plan, Schedule};
+use keyval_dictionary::test_support::candidate;
+use keyval_dictionary::{Dictionary, decode_snapshot, encode_snapshot};
+use keyval_types::Machine;
 
 const SECOND: u64 = 1000;
 const MINUTE: u64 = 60 * SECOND;
@@ -313,15 +314,6 @@ fn only_nodes_with_a_schedule_take_backups_and_removing_it_ends_the_reports() {
     mesh.start(1, 3, None);
     mesh.start(3, 2, None);
     assert_eq!((mesh.runners(), mesh.status()), (vec![3], None));
-}
-
-#[test]
-fn nothing_is_stored_below_the_feature_level() {
-    let mut mesh = TestMesh::at_level(FeatureLevel::SECURITY, [plan("1h"), plan("1h"), plan("1h")]);
-    mesh.pass(DAY);
-    let register = BackupChange::Register { process: (NodeId(1), Incarnation(1)), plan: plan("1h"), wall_ms: 1 };
-    mesh.dictionary.apply_proposal(&Proposal::Backups(register));
-    assert!(mesh.taken.is_empty() && mesh.dictionary.backups().is_unused());
 }
 
 #[test]

@@ -150,7 +150,7 @@ impl Election {
             self.release_removals(effects);
             self.advance_membership(now, &timing, effects);
         }
-        self.raise_obsolete_level(now);
+        self.upgrade_obsolete_mesh(now, effects);
         self.begin_round(now, &pace);
     }
 

@@ -26,7 +26,6 @@
 
 mod candidacy;
 mod convert;
-mod feature_level;
 mod leader;
 mod logging;
 mod membership;
@@ -39,6 +38,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod upgrade;
 mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,40 +46,26 @@ use std::sync::Arc;
 
 use raft::{RawNode, ReadOnlyOption, StateRole};
 
-use crate::Machine;
-use crate::dictionary::{Dictionary, ReportedLevels};
-use crate::event_log::UnrecordedEvent;
-use crate::history::History;
+use keyval_dictionary::event_log::UnrecordedEvent;
+use keyval_dictionary::history::History;
+use keyval_dictionary::{Dictionary, ReportedLevels};
 use keyval_messages::election::{
     ElectionMessage, HardState, JournalWrite, Membership, MessageKind, Recovered, Snapshot,
 };
 use keyval_messages::events::{Event, EventKind, Observations};
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Applied, Role};
+use keyval_types::Machine;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 use keyval_wire::codec;
 
+use keyval_dictionary::Published;
 use leader::LeaderState;
 use observations::Observer;
 use ready::PendingWrites;
 use storage::RaftStorage;
 use timer::{ElectionTimer, TICKS};
 use validate::{LocalState, Rejection};
-
-/// The consensus state of this node. It is published whole on every change, so that the data plane can read it without a request.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Published {
-    /// The dictionary, as of the last log entry that this node has applied.
-    pub dictionary: Arc<Dictionary>,
-    /// The newest term that is durable on this node.
-    pub term: Term,
-    /// The commander of `term`, if known.
-    pub commander: Option<NodeId>,
-    /// Whether this node is the commander and has committed an entry in its own term. Only then may it act as commander.
-    pub commanding: bool,
-    /// The Raft voters and learners, as of the last log entry that this node has applied.
-    pub seats: Membership,
-}
 
 /// The inputs of the `Election` state machine.
 #[derive(Clone, Debug)]
@@ -217,6 +203,8 @@ pub enum Proposed {
 pub struct Config {
     /// The id of the local node.
     pub me: NodeId,
+    /// The incarnation of this process.
+    pub incarnation: Incarnation,
     /// This node's role. A witness votes, and campaigns only as a last resort.
     pub role: Role,
     /// The timeouts to use until a dictionary is known. After that, the dictionary's settings apply.
@@ -562,12 +550,16 @@ impl Election {
         if level > self.supported_level {
             return self.end_unless_supported(level);
         }
+        self.end_if_admitted_while_obsolete();
+        if self.is_obsolete() && self.exit_reason.is_some() {
+            return;
+        }
         self.attach_reported_levels();
         let Some((dictionary, seats)) = self.publishable_state() else { return };
         let durable = self.writes.term_is_durable();
         let term = Term(self.writes.durable_term);
         let commander = self.leader().filter(|_| durable);
-        let commanding = self.is_commanding() && durable && !self.is_witness() && !self.is_level_obsolete();
+        let commanding = self.is_commanding() && durable && !self.is_witness() && !self.is_obsolete();
         let same = self.published.as_ref().is_some_and(|last| {
             Arc::ptr_eq(&last.dictionary, dictionary)
                 && (last.term, last.commander, last.commanding) == (term, commander, commanding)

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::{Effect, Election};
-use crate::event_log::{RecordedEvent, UnrecordedEvent};
-use crate::history::{self, History};
-use crate::log_entry;
+use keyval_dictionary::event_log::{RecordedEvent, UnrecordedEvent};
+use keyval_dictionary::history::{self, History};
+use keyval_dictionary::log_entry;
 use keyval_messages::events::{Event, Observation, Observations};
 use keyval_messages::node::report::Report;
 use keyval_messages::node::{LogEntry, Proposal};
@@ -152,7 +152,7 @@ impl Election {
             entry.wall_ms = Some(self.observer.now.wall_ms);
             entry.observations.extend(std::iter::from_fn(|| self.observer.take_batch()).take(MAX_OBSERVERS_PER_ENTRY));
         }
-        log_entry::encode(entry, self.dictionary().map_or(FeatureLevel::BASE, |it| it.feature_level()))
+        log_entry::encode(entry)
     }
 
     /// Proposes the queued events in a log entry of their own. Runs at each heartbeat of the commander, but only once the whole log

@@ -18,7 +18,7 @@ use std::time::Duration;
 use raft::eraftpb as lib;
 
 use super::{Effect, Election, Proposed, convert};
-use crate::log_entry;
+use keyval_dictionary::log_entry;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::election::{JournalWrite, MembershipChange, MessageKind, Snapshot};

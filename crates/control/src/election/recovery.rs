@@ -6,8 +6,8 @@
 
 use super::storage::RaftStorage;
 use super::{Election, new_raft_node};
-use crate::dictionary::{TAKE_OVER_JUMP, encode_snapshot};
 use crate::election::Effect;
+use keyval_dictionary::{TAKE_OVER_JUMP, encode_snapshot};
 use keyval_messages::election::{HardState, Membership, Recovered};
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::Role;

@@ -10,8 +10,8 @@ use raft::eraftpb as lib;
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::convert;
-use crate::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
-use crate::history::History;
+use keyval_dictionary::history::History;
+use keyval_dictionary::{Dictionary, decode_snapshot, encode_snapshot};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::election::{HardState, Membership, Recovered, Snapshot};
 use keyval_types::{FeatureLevel, NodeId, Term};

@@ -23,10 +23,10 @@ mod traffic;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyval_types::{FeatureLevel, Instant, NodeId, RangeId};
+use keyval_types::{Instant, NodeId, RangeId};
 
-use crate::dictionary::Dictionary;
-use crate::groups::{Affinity, GroupChange, Loads};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{Affinity, GroupChange, Loads};
 use primary::PrimaryChoice;
 use room::{Room, attracts_heads};
 use streak::Streak;
@@ -86,7 +86,7 @@ impl Follower {
         primary: Option<NodeId>,
     ) -> Vec<Decision> {
         let is_due = self.sampled_at.is_none_or(|last| now.since(last) >= SAMPLE_INTERVAL);
-        if !is_due || dictionary.feature_level() < FeatureLevel::KEY_GROUPS {
+        if !is_due {
             return Vec::new();
         }
         self.sampled_at = Some(now);

@@ -11,7 +11,7 @@ use keyval_types::{NodeId, RangeId};
 use super::room::attracts_heads;
 use super::streak::Streak;
 use super::traffic::{PERIODS_PER_MINUTE, Rates, Traffic};
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// The periods for which a node must head a clear majority of the commands.
 const WAIT: u32 = PERIODS_PER_MINUTE;

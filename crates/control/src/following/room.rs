@@ -9,8 +9,8 @@ use keyval_messages::ownership::{MemberState, Role};
 use keyval_types::{NodeId, RangeId};
 
 use super::traffic::Traffic;
-use crate::dictionary::Dictionary;
-use crate::groups::{COMMANDS_PER_CORE, Loads};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{COMMANDS_PER_CORE, Loads};
 
 /// A worker takes a head while it stays below this part of a core. One leaves at a whole core, so that none goes back and forth.
 const ADMITTED_LOAD: f64 = 0.5;

@@ -7,10 +7,10 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use crate::groups::{NodeLoad, PackedLoad, RangeLoad};
 use crate::ownership::tests::groups::mesh_with_groups;
 use crate::ownership::tests::test_mesh::TestMesh;
-use crate::spread::Spread;
+use keyval_dictionary::groups::{NodeLoad, PackedLoad, RangeLoad};
+use keyval_dictionary::spread::Spread;
 
 const GIB: u64 = 1 << 30;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use keyval_types::{NodeId, RangeId};
 
-use crate::dictionary::Dictionary;
-use crate::groups::Loads;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::Loads;
 
 /// A sample is taken about once a second.
 const SAMPLES_PER_PERIOD: u32 = 5;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::{Effect, Heartbeat};
 use keyval_messages::events::EventKind;
 use keyval_messages::node::HeartbeatBody;
-use keyval_types::{FeatureLevel, Instant, NodeId, Timing};
+use keyval_types::{Instant, NodeId, Timing};
 
 /// A clock counts as skewed beyond this offset from the commander's, or beyond two failure timeouts if that is more. The warning
 /// clears once the offset falls to half that limit.
@@ -88,12 +88,6 @@ impl Heartbeat {
 
     fn known_commander(&self) -> Option<NodeId> {
         self.published.as_ref()?.commander
-    }
-
-    /// The wall-clock time to put in a heartbeat. None while the mesh's feature level is too low for that field.
-    pub(super) fn wall_ms_to_send(&self) -> Option<u64> {
-        let level = self.published.as_ref()?.dictionary.feature_level();
-        (level >= FeatureLevel::OBSERVABILITY).then_some(self.wall_ms)
     }
 
     /// The nodes with skewed clocks and their offsets, which the commander lists in its heartbeats. Empty on other nodes.

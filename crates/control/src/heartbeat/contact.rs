@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{Heartbeat, SMALL_MESH};
-use crate::election::Published;
+use keyval_dictionary::Published;
 use keyval_messages::ownership::{Member, MemberState};
 use keyval_types::{Instant, NodeId, Timing};
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use keyval_messages::node::HealthProblem;
-use keyval_types::{FeatureLevel, Instant, Timing};
+use keyval_types::{Instant, Timing};
 
 use super::{Effect, Heartbeat};
 
@@ -88,14 +88,13 @@ impl DiskMonitor {
 
 impl Heartbeat {
     /// How long a sync takes on this node's disk, if that is slow, and otherwise zero.
-    #[doc(hidden)]
     pub fn slow_sync(&self) -> Duration {
         self.disk.samples.back().copied().max(self.disk.verdict).unwrap_or_default()
     }
 
     pub(super) fn disk_problem(&self) -> Option<HealthProblem> {
         let dictionary = &self.published.as_ref()?.dictionary;
-        let sync = self.disk.verdict.filter(|_| dictionary.feature_level() >= FeatureLevel::SLOW_DISKS)?;
+        let sync = self.disk.verdict?;
         let is_blocking = sync >= dictionary.settings.timing.failure_timeout * BLOCKING_TIMEOUTS;
         Some(HealthProblem::SlowDisk {
             sync_ms: u32::try_from(sync.as_millis()).unwrap_or(u32::MAX),

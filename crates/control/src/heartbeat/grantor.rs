@@ -13,9 +13,9 @@ use std::time::Duration;
 use super::Effect;
 use super::lease_holder::member_lease;
 use super::topology::NodeIncarnation;
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::heartbeat::LeaseRequestId;
-use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Timing};
+use keyval_types::{Incarnation, Instant, NodeId, Timing};
 
 /// The most leadership confirmations (Raft ReadIndex rounds) that the commander has in flight at once.
 const MAX_ROUNDS: usize = 4;
@@ -137,13 +137,9 @@ impl Grantor {
 }
 
 /// How long a replica that grants a lease at this dictionary's version must refrain from replacing the lease's holder as head.
-///
-/// Builds below feature level 8 use a lease for a full failure timeout, so the wait is longer while they may be present. They
-/// cannot use a lease granted at level 8 or above, because they never apply its dictionary version.
 pub(super) fn promise_length(dictionary: &Dictionary) -> Duration {
     let timing = &dictionary.settings.timing;
-    let may_have_older_holders = dictionary.feature_level() < FeatureLevel::BATCHED_FORWARDING;
-    timing.for_grantor(if may_have_older_holders { timing.lease() } else { member_lease(timing) })
+    timing.for_grantor(member_lease(timing))
 }
 
 /// The least time between leadership confirmations for urgent lease requests: 1/160 of the failure timeout. It is short because

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Lease, Leases};
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::heartbeat::{Grant, LeaseRequestId};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};

@@ -168,7 +168,6 @@ pub(super) struct LinkChecks {
 
 impl Heartbeat {
     /// Makes this node measure its links. Its actor must answer [`Effect::CheckData`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_link_checks(mut self) -> Self {
         self.link_checks = Some(LinkChecks::default());

@@ -13,7 +13,7 @@
 //! are missing. So a node asks its peer to watch the link too.
 
 use keyval_messages::node::LivenessMessage;
-use keyval_types::{FeatureLevel, Instant, NodeId, Timing};
+use keyval_types::{Instant, NodeId, Timing};
 
 use super::contact::Contact;
 use super::{Effect, Heartbeat, SMALL_MESH, send};
@@ -80,10 +80,9 @@ impl Heartbeat {
     }
 
     fn can_watch_on_demand(&self) -> bool {
-        let Some(published) = &self.published else { return false };
-        self.link_checks.is_some()
+        self.published.is_some()
+            && self.link_checks.is_some()
             && (FULLY_WATCHED_MESH..SMALL_MESH).contains(&self.peers.len())
-            && published.dictionary.feature_level() >= FeatureLevel::WATCHED_LINKS
     }
 
     fn is_needed_for_failover(&self, node: NodeId) -> bool {

@@ -30,13 +30,13 @@ use self::memory::MemoryState;
 use self::peers::{CommanderHint, Peer};
 use self::progress::Rebalancing;
 use self::topology::Topology;
-use crate::Machine;
-use crate::election::Published;
+use keyval_dictionary::Published;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::heartbeat::{FailureReason, FullNodes, Grant, LeaseRequestId, Progress};
 use keyval_messages::node::{Forecast, HealthProblem, HeartbeatBody, LivenessMessage};
 use keyval_messages::ownership::MeshSettings;
+use keyval_types::Machine;
 use keyval_types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
 mod clocks;
@@ -58,8 +58,9 @@ mod progress;
 mod tests;
 mod topology;
 
+use keyval_dictionary::{Adoption, Lease, Leases};
+
 pub use clocks::{Clocks, describe_skew};
-#[doc(hidden)]
 pub use disk::slow_sync_time;
 pub(crate) use failure_detector::reconnect_time;
 pub use health::all_problems;
@@ -67,42 +68,6 @@ pub use health::all_problems;
 /// In a mesh of up to this many nodes, all nodes send heartbeats to each other while no commander is known, and each node announces
 /// a new commander to all others once per term.
 pub(crate) const SMALL_MESH: usize = 50;
-
-/// A lease that this node holds. It is valid for a range if the range's chain has not changed after dictionary version `version`,
-/// and this node has adopted at least that version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease {
-    /// The incarnation of the node that granted the lease. The lease is valid only if the chain lists that incarnation.
-    pub giver: Incarnation,
-    /// The dictionary version that the granting node had when it granted the lease.
-    pub version: Version,
-    /// When the lease expires, by this node's clock.
-    pub until: Instant,
-}
-
-/// All leases this node holds. A new set replaces the old.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leases {
-    /// The lease that the commander has granted to this node. It covers the ranges of which this node is the only serving replica.
-    pub commander: Option<Lease>,
-    /// The leases from other chain members, for ranges that this node heads. Each grantor's recent leases are kept, oldest first,
-    /// because an older one may cover a range that a newer one does not.
-    pub members: BTreeMap<NodeId, Vec<Lease>>,
-    /// After this instant this node neither serves clients nor grants leases, unless a commander grants it a new lease (guard G24).
-    /// None if `replication.give_up` sets no time limit.
-    pub silent_after: Option<Instant>,
-}
-
-/// The committed cluster state that this node now acts on, with the expiry of the leases that it has granted. Stores receive these
-/// in version order.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Adoption {
-    /// The committed dictionary, and the current term and commander.
-    pub published: Arc<Published>,
-    /// For each head that this node has granted a lease, until when this node must not replace it as head. A replica that moves to
-    /// a new epoch must wait until then for the head of the epoch that it knew before (guard G13).
-    pub promises: BTreeMap<NodeId, Instant>,
-}
 
 /// The inputs of the `Heartbeat` state machine.
 #[derive(Clone, Debug)]
@@ -480,7 +445,7 @@ impl Heartbeat {
             filled: self.memory.level(),
             stores: self.memory.stores(),
             others_ailing: self.problems_to_relay(now),
-            wall_ms: self.wall_ms_to_send(),
+            wall_ms: Some(self.wall_ms),
             skewed_clocks: self.skewed_clocks(now),
             forecast: self.forecast.clone().filter(|_| self.commander_since.is_some()),
             indexed: self.own_indexed_version(),

@@ -10,7 +10,7 @@ use super::link_quality::LinkQuality;
 use super::link_watch::LinkWatch;
 use super::topology::CountedSet;
 use super::{Effect, Heartbeat, SMALL_MESH};
-use crate::election::Published;
+use keyval_dictionary::Published;
 use keyval_messages::heartbeat::LeaseRequestId;
 use keyval_messages::node::{HealthProblem, HeartbeatBody};
 use keyval_types::{Incarnation, Instant, NodeId, Term, Version};

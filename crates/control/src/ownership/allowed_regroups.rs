@@ -5,13 +5,13 @@
 //! is a split that shares its load among the others (`head_sharing`).
 
 use keyval_messages::ownership::Member;
-use keyval_types::{FeatureLevel, Instant, NodeId};
+use keyval_types::{Instant, NodeId};
 
 use super::liveness::Liveness;
 use super::plan::Plan;
 use super::restarts::PlannedRestarts;
-use crate::dictionary::Dictionary;
-use crate::spread::gains_memory_by_spreading;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::gains_memory_by_spreading;
 
 /// For how many times `replication.repair_after` an absent drone holds up splits and merges. A
 /// restarted node keeps its archived copies for as long.
@@ -34,9 +34,6 @@ impl AllowedRegroups {
         restarting: &PlannedRestarts,
         plan: &Plan,
     ) -> Self {
-        if dictionary.feature_level() < FeatureLevel::SHARDS {
-            return Self::default();
-        }
         // A packed mesh gives a returning drone nothing back, and its clients gain from every merge.
         if dictionary.is_packed() {
             return Self { splits: false, merges: restarting.is_empty(), is_on_hold: false };

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_types::NodeId;
 
-use crate::dictionary::Dictionary;
 use crate::placement::{Drone, count_domains};
 use crate::poor_links::{Link, PoorLinks, is_usable, link};
+use keyval_dictionary::Dictionary;
 
 /// What a plan avoids, besides the drones that are not eligible.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

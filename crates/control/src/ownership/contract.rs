@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::election::Proposed;
-use crate::groups::NodeLoad;
-use crate::heartbeat::Adoption;
+use keyval_dictionary::Adoption;
+use keyval_dictionary::groups::NodeLoad;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;

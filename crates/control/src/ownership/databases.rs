@@ -10,8 +10,8 @@ use keyval_types::{Instant, NodeId, RangeId};
 use super::leader::LeaderState;
 use super::plan::current_replicas;
 use super::{Effect, Ownership};
-use crate::dictionary::Dictionary;
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
+use keyval_dictionary::Dictionary;
 
 impl Ownership {
     /// Handles a router's request to create a database's range: the commander notes it, and another node forwards its own routers'

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::{Cause, Command, Member, Role};
 use keyval_types::{Instant, NodeId};
 

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Forecast;
-use keyval_types::{FeatureLevel, Instant, NodeId, Term};
+use keyval_types::{Instant, NodeId, Term};
 
 use super::Effect;
 use super::room::{MemoryFigures, Room};
-use crate::dictionary::Dictionary;
-use crate::groups::{GroupChange, Loads, NodeLoad};
-use crate::spread::{ANNOUNCEMENT, Decision, Spreader};
+use crate::spread::{Decision, Spreader};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{GroupChange, Loads, NodeLoad};
+use keyval_dictionary::spread::ANNOUNCEMENT;
 
 /// How long a new commander holds repairs back for the first reports, if memory is limited.
 const FIRST_REPORTS_TIME: Duration = Duration::from_secs(3);
@@ -104,8 +105,7 @@ impl Forecaster {
         let is_limited = reports.has_memory_limit
             || dictionary.config.max_memory.is_some_and(|limit| limit > 0)
             || self.memory.has_limit();
-        let are_reports_due =
-            dictionary.feature_level() >= FeatureLevel::KEY_GROUPS && now.since(self.began) < FIRST_REPORTS_TIME;
+        let are_reports_due = now.since(self.began) < FIRST_REPORTS_TIME;
         if is_limited { self.memory.room(dictionary, are_reports_due) } else { Room::default() }
     }
 

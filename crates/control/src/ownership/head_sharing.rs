@@ -21,8 +21,8 @@ use super::allowed_regroups::awaited_drones;
 use super::liveness::Liveness;
 use super::plan::{Plan, current_replicas};
 use super::restarts::restart_time;
-use crate::dictionary::Dictionary;
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
+use keyval_dictionary::Dictionary;
 
 /// A drone that is back within this many failure timeouts splits no shard.
 const GRACE_TIMEOUTS: u32 = 2;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::dictionary::Dictionary;
 use crate::placement::CurrentReplicas;
+use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::Member;
 use keyval_types::{NodeId, RangeId};
 

@@ -14,10 +14,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use keyval_messages::ownership::{Chain, ReplicaState};
-use keyval_types::{FeatureLevel, NodeId, RangeId, ShardId};
+use keyval_types::{NodeId, RangeId, ShardId};
 
-use crate::compatibility::Compatibility;
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// The most shards in one merge. All their clients wait for the slowest of them.
 const MAX_PARENTS: usize = 128;
@@ -59,7 +58,7 @@ impl ShardTargets {
                 this.splits.insert(id, children);
             }
         }
-        if is_calm && dictionary.settings.factor > 2 && Compatibility::of(dictionary) >= Compatibility::V0_7 {
+        if is_calm && dictionary.settings.factor > 2 {
             this.order_followers(dictionary, plan);
         }
         this
@@ -134,10 +133,9 @@ pub(crate) fn needs_regroup(dictionary: &Dictionary) -> bool {
     let shards = || dictionary.shard_chains().map(|(id, _)| id);
     let workers = dictionary.max_workers();
     let needs_split = |id: ShardId| by_worker(dictionary, workers, dictionary.shard_with(id).ranges()).len() > 1;
-    dictionary.feature_level() >= FeatureLevel::SHARDS
-        && (next_merge(dictionary, shards()).is_some()
-            || next_worker_change(dictionary, shards()).is_some()
-            || !dictionary.is_packed() && shards().any(needs_split))
+    next_merge(dictionary, shards()).is_some()
+        || next_worker_change(dictionary, shards()).is_some()
+        || !dictionary.is_packed() && shards().any(needs_split)
 }
 
 /// Whether a chain has the target's head and replicas. The order of the others does not matter.

@@ -8,12 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
-use crate::election::{Proposed, Published};
-use crate::groups::GroupChange;
+use crate::election::Proposed;
 use crate::placement::Drone;
 use crate::poor_links::Link;
-use crate::spread::has_drones_to_spread_over;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::groups::GroupChange;
+use keyval_dictionary::spread::has_drones_to_spread_over;
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Chain, Command, OwnershipMessage, SetChain};
 use keyval_types::{Incarnation, Instant, NodeId, RangeId, ShardId, Term};

@@ -11,9 +11,9 @@ use keyval_messages::ownership::{Member, Role};
 use keyval_types::{Instant, NodeId};
 
 use super::liveness::Liveness;
-use crate::dictionary::Dictionary;
-use crate::election::Published;
 use crate::heartbeat::{SMALL_MESH, reconnect_time};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 
 /// For how many failure timeouts another voter must have been better connected. A node that has
 /// just failed does not do so for all others at the same moment.

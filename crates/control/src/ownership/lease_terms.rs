@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::reports::NodeIncarnation;
-use crate::dictionary::{Dictionary, Transition};
+use keyval_dictionary::{Dictionary, Transition};
 use keyval_messages::node::{CommanderMessage, Proposal};
 use keyval_messages::ownership::Member;
 use keyval_types::{Incarnation, Instant, NodeId, Version};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
-use crate::log_entry::evidence::ISOLATED;
 use crate::poor_links::{Link, PoorLinks};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::incidents::evidence::ISOLATED;
 use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, Member, MemberState, Replica, Role};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};

@@ -82,15 +82,15 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::Machine;
-use crate::election::Published;
-use crate::heartbeat::Adoption;
+use keyval_dictionary::Adoption;
+use keyval_dictionary::Published;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder, ShardMessage};
 use keyval_messages::ownership::{NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::peer::PeerKey;
+use keyval_types::Machine;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, ShardId, Stamp, Term};
 
 pub use contract::{Effect, Input, OrderError};
@@ -106,7 +106,6 @@ use pacing::Pacer;
 pub(crate) use plan::{current_replicas, place};
 use probation::Probations;
 use reports::NodeIncarnation;
-#[doc(hidden)]
 pub use settings::CHANGEABLE;
 use shard_messages::ShardRelay;
 use verify::Verifications;
@@ -201,7 +200,6 @@ impl Ownership {
     }
 
     /// Lets this node, which has this many workers, split and merge shards as the commander.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_regrouping(mut self, workers: usize) -> Self {
         self.shards.workers = Some(workers.clamp(1, u16::MAX.into()) as u16);
@@ -210,7 +208,6 @@ impl Ownership {
     }
 
     /// Makes this node want more than one worker for shards only after [`Input::WantWorkers`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_workers_on_demand(mut self) -> Self {
         self.shards.wanted_workers = None;
@@ -219,7 +216,6 @@ impl Ownership {
 
     /// Makes this node wait for [`Input::Load`] as the commander, before it decides what depends on
     /// the loads. `has_memory_limit` tells whether the node's own settings have a `memory.max`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_load_reports(mut self, has_memory_limit: bool) -> Self {
         self.load_reports = Some(LoadReports { has_memory_limit });
@@ -227,7 +223,6 @@ impl Ownership {
     }
 
     /// Keeps a drained node on the roster for this much longer while this node is the commander.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_linger(mut self, linger: Duration) -> Self {
         self.linger = linger;
@@ -235,7 +230,6 @@ impl Ownership {
     }
 
     /// Limits how long a node that keeps failing waits for its ranges, in failure timeouts.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_max_probation(mut self, timeouts: u32) -> Self {
         self.max_probation = timeouts;

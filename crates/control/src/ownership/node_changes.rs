@@ -2,8 +2,8 @@
 //!
 //! The latest request for each attribute wins. A request is answered once it is committed; the moves that it causes follow later.
 
-use crate::dictionary::{Dictionary, check_placement_overrides, describe_weight_and_zone};
-use crate::election::Published;
+use keyval_dictionary::Published;
+use keyval_dictionary::{Dictionary, check_placement_overrides, describe_weight_and_zone};
 use keyval_messages::ownership::{Command, Member, PlacementOverrides, Role, VoterPreference};
 use keyval_types::NodeId;
 

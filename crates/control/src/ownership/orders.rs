@@ -4,7 +4,7 @@ use super::node_changes::NodeChange;
 use super::reports::NodeIncarnation;
 use super::settings::Change;
 use super::{Effect, Ownership};
-use crate::election::Published;
+use keyval_dictionary::Published;
 use keyval_messages::node::MeshOrder::{self, Admin, Backups, Groups, Indexes, Report};
 use keyval_messages::ownership::{Order, Pause, Role, VoterPreference};
 use keyval_types::{Instant, NodeId, Version};

@@ -6,7 +6,7 @@ use keyval_messages::ownership::{Cause, SetChain};
 use keyval_types::{Epoch, NodeId, RangeId, ShardId};
 
 use super::steps::{Urgency, WaitReason};
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// The next steps of all shards, grouped by kind.
 #[derive(Default)]

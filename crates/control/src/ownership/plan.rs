@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::compatibility::Compatibility;
-use crate::dictionary::Dictionary;
-use crate::groups::{Affinities, Footprints};
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{Affinities, Footprints};
 use keyval_messages::ownership::{Chain, FormerReplica, Member, Replica, ReplicaState};
 use keyval_types::{Instant, NodeId, RangeId, ShardId, Version};
 
@@ -336,7 +335,7 @@ pub(crate) fn place(
         return vec![plan.remove(0); count];
     }
     let has_shards = drones.iter().any(|drone| dictionary.workers_of(drone.node).is_some());
-    let uses_copysets = has_shards && Compatibility::of(dictionary) >= Compatibility::V0_7 && !has_poor_links;
+    let uses_copysets = has_shards && !has_poor_links;
     if !dictionary.footprints().is_unused() {
         let (footprints, affinities) = (dictionary.footprints(), dictionary.affinities());
         return placement::plan_by_load(input(ranges), sharded, footprints, affinities, uses_copysets);

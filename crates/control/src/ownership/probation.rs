@@ -16,9 +16,9 @@ use keyval_types::{Incarnation, Instant, NodeId, Timing};
 
 use super::avoidance::Avoidance;
 use super::leader::LeaderState;
-use crate::dictionary::Dictionary;
 use crate::heartbeat::reconnect_time;
 use crate::poor_links::Link;
+use keyval_dictionary::Dictionary;
 
 /// The wait after a first failure in failure timeouts, and its growth with each further one.
 const FIRST_WAIT_TIMEOUTS: u32 = 10;

@@ -7,7 +7,7 @@ use keyval_types::{NodeId, RangeId, Term};
 
 use super::Effect;
 use super::steps::WaitReason;
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// The progress of a repair or rebalance, as last reported in `Effect::Moves`.
 #[derive(Debug, Default)]

@@ -17,8 +17,8 @@ use keyval_types::{Epoch, Instant, NodeId, RangeId, ShardId, Stamp, Timing};
 use super::Effect;
 use super::proposals::ProposalSlot;
 use super::reports::NodeIncarnation;
-use crate::dictionary::Dictionary;
 use crate::election::Proposed;
+use keyval_dictionary::Dictionary;
 
 /// The waits of a shard whose attempts fail double this many times at most.
 const MAX_DOUBLINGS: u32 = 6;

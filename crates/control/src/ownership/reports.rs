@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::ownership::{Chain, Replica, ReplicaState};

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use keyval_messages::ownership::{Member, Replica};
 use keyval_types::{NodeId, RangeId, ShardId};
 
-use crate::dictionary::Dictionary;
-use crate::groups::{Loads, NodeLoad, show_bytes};
 use crate::placement::shares;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{Loads, NodeLoad, show_bytes};
 
 /// A repair may fill this part of a drone's limit. The rest is for the writes that go on.
 const MAX_FILL: f64 = 0.95;
@@ -240,9 +240,9 @@ mod tests {
     use keyval_types::Instant;
 
     use super::*;
-    use crate::groups::{CompressionLoad, ShardedLoad};
     use crate::ownership::tests::test_mesh::TestMesh;
-    use crate::spread::Spread;
+    use keyval_dictionary::groups::{CompressionLoad, ShardedLoad};
+    use keyval_dictionary::spread::Spread;
 
     /// Whether a shard of 2,000 plain bytes, which its head stores in 800, fits an empty drone.
     fn fit_of_compressed_shard(memory_limit: u64, is_on: bool) -> Fit {

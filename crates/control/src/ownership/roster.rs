@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
-use crate::election::Published;
 use keyval_acl::UserChange;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::Proposal;

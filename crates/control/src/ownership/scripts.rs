@@ -9,7 +9,7 @@ use keyval_messages::ownership::Command;
 use keyval_messages::scripts::{ScriptChange, Scripts};
 
 use super::roster::{Reply, Requester};
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 const MAX_WAITING: usize = 256;
 const MAX_ANSWERS: usize = 1024;

@@ -3,11 +3,11 @@
 
 use std::collections::VecDeque;
 
-use crate::backups::BackupChange;
-use crate::dictionary::Dictionary;
-use crate::groups::GroupChange;
-use crate::indexes::IndexChange;
-use crate::operations::{OVERRIDABLE, Operations, READ_ONLY};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::backups::BackupChange;
+use keyval_dictionary::groups::GroupChange;
+use keyval_dictionary::indexes::IndexChange;
+use keyval_dictionary::operations::{OVERRIDABLE, Operations, READ_ONLY};
 use keyval_messages::node::Proposal;
 use keyval_messages::node::report::Report;
 use keyval_messages::ownership::Command;
@@ -17,7 +17,6 @@ use super::roster::{Reply, Requester};
 /// The settings that can change at runtime. Guards G26 and G32 in docs/internals/protocol.md cover those that leases depend on.
 pub const CHANGEABLE: &[&str] = &[
     "archive.wait_for_members",
-    "compatibility",
     "databases.pin_zero",
     "failure_timeout",
     "node_expiry",

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use keyval_messages::node::ShardMessage;
 use keyval_messages::ownership::Role;
-use keyval_types::{Epoch, FeatureLevel, Instant, ShardId};
+use keyval_types::{Epoch, Instant, ShardId};
 
 use super::reports::NodeIncarnation;
 use super::{Effect, Ownership};
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// What a node keeps for splits and merges.
 #[derive(Debug, Default)]
@@ -81,15 +81,10 @@ impl Ownership {
     /// When this node next reports its workers, and their number. None if the dictionary has it.
     pub(super) fn due_workers(&self, dictionary: &Dictionary) -> Option<(Instant, u16)> {
         let is_wanted = self.me.role == Role::Drone
-            && dictionary.feature_level() >= FeatureLevel::SHARDS
             && dictionary.member(self.me.id).is_some_and(|member| member.node.incarnation == self.me.incarnation);
         let workers = self.shards.workers.filter(|_| is_wanted)?;
         let reported = dictionary.workers_of(self.me.id);
-        let count = if dictionary.feature_level() < FeatureLevel::ACTIVE_WORKERS {
-            workers
-        } else {
-            self.shards.wanted_workers.or(reported).unwrap_or(1).clamp(1, workers)
-        };
+        let count = self.shards.wanted_workers.or(reported).unwrap_or(1).clamp(1, workers);
         (reported != Some(count)).then_some((self.shards.report_at, count))
     }
 

@@ -10,7 +10,7 @@ use keyval_acl::UserChange;
 use keyval_messages::ownership::Command;
 
 use super::roster::{Reply, Requester};
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 const MAX_WAITING: usize = 64;
 
@@ -69,7 +69,7 @@ mod tests {
     use keyval_types::{FeatureLevel, MeshId, NodeId};
 
     use super::*;
-    use crate::dictionary::tests::candidate;
+    use keyval_dictionary::test_support::candidate;
 
     fn founded(level: FeatureLevel) -> Dictionary {
         Dictionary::bootstrap_at(

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::chain::{IntervalDigest, ReplicaDigest};
 use keyval_messages::ownership::{Chain, OwnershipMessage, Replica, ReplicaState};
 use keyval_messages::status::{ComparisonResult, RangeComparison, ReplicaComparison, Verification};

@@ -1,4 +1,4 @@
-//! The placement of shards before `compatibility` 0.7.
+//! The placement of shards while a link is poor.
 //!
 //! A small mesh takes the plan of `copysets` only where that moves no more than [`plan`] would, as
 //! when a packed mesh spreads. So no range ever moves just to save a shard.

@@ -9,7 +9,7 @@
 //! result, so a new commander needs no state from the old one. The `ownership` state machine decides when each move is safe.
 //!
 //! `by_load` builds on this for a mesh with large or busy key groups or pinned databases, and for heads that follow their clients.
-//! `copysets` does for a mesh with shards, or `few_chains` before `compatibility` 0.7.
+//! `copysets` does for a mesh with shards, or `few_chains` while a link is poor.
 
 mod by_load;
 mod copysets;
@@ -33,7 +33,6 @@ pub(crate) use domains::count_domains;
 pub(crate) use few_chains::plan_with_few_chains;
 use quotas::{Quotas, Weights};
 use ring::Ring;
-#[doc(hidden)]
 pub use shares::shares;
 
 /// A drone that is eligible to hold ranges.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use keyval_types::{Instant, NodeId};
 
-use crate::groups::NodeLoad;
+use keyval_dictionary::groups::NodeLoad;
 
 /// Cluster clients must prevail in each of these periods, so that a burst counts for nothing.
 const PERIOD: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@
 
 use keyval_types::{Instant, NodeId};
 
-use crate::groups::RangeLoad;
+use keyval_dictionary::groups::RangeLoad;
 
 /// The counts fade by a factor of e in so many seconds.
 const RECENT_SECONDS: f64 = 60.0;

@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 
 use keyval_types::{Database, Instant};
 
-use crate::dictionary::Dictionary;
-use crate::groups::{Loads, NodeLoad, show_bytes};
-use crate::memory_rules::Scope;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{Loads, NodeLoad, show_bytes};
+use keyval_dictionary::memory_rules::Scope;
 
 /// The growth is the median of this many reports.
 const GROWTH_SAMPLES: usize = 5;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use keyval_messages::status::ShardCounts;
 use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{HOW_TO_UNDO, Spread, max_packed_drones};
-use crate::dictionary::Dictionary;
 use crate::ownership::needs_regroup;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::{HOW_TO_UNDO, Spread, max_packed_drones};
 
 /// The field `shards` of `MESH STATUS`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,29 +39,18 @@ impl ShardsStatus {
     }
 }
 
-/// The shards of one node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardCounts {
-    /// The shards that the node heads.
-    pub heads: usize,
-    /// The shards of which it is a replica, including those that it heads or is loading.
-    pub holds: usize,
-}
-
-impl ShardCounts {
-    /// The counts of every node on the roster.
-    pub fn by_node(dictionary: &Dictionary) -> BTreeMap<NodeId, Self> {
-        let mut counts: BTreeMap<NodeId, Self> =
-            dictionary.roster.keys().map(|node| (*node, Self::default())).collect();
-        for (_, chain) in dictionary.shard_chains() {
-            for replica in &chain.holders {
-                let Some(counts) = counts.get_mut(&replica.node) else { continue };
-                counts.heads += usize::from(chain.head() == Some(replica));
-                counts.holds += 1;
-            }
+/// The shards of every node on the roster.
+pub fn shard_counts(dictionary: &Dictionary) -> BTreeMap<NodeId, ShardCounts> {
+    let mut counts: BTreeMap<NodeId, ShardCounts> =
+        dictionary.roster.keys().map(|node| (*node, ShardCounts::default())).collect();
+    for (_, chain) in dictionary.shard_chains() {
+        for replica in &chain.holders {
+            let Some(counts) = counts.get_mut(&replica.node) else { continue };
+            counts.heads += usize::from(chain.head() == Some(replica));
+            counts.holds += 1;
         }
-        counts
     }
+    counts
 }
 
 fn describe(dictionary: &Dictionary, total: usize) -> String {
@@ -93,7 +83,7 @@ mod tests {
         let status = ShardsStatus::of(&mesh.dictionary);
         assert!(status.summary.contains("spread because it reached 4 drones"), "{status:?}");
         assert!(!status.regrouping);
-        let counts = ShardCounts::by_node(&mesh.dictionary);
+        let counts = shard_counts(&mesh.dictionary);
         assert_eq!(counts.values().map(|it| it.heads).sum::<usize>(), status.total);
         assert_eq!(counts.values().map(|it| it.holds).sum::<usize>(), 2 * status.total);
     }

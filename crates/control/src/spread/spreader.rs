@@ -10,10 +10,9 @@ use keyval_types::{Instant, NodeId};
 use super::cluster_clients::ClusterClients;
 use super::command_mix::CommandMix;
 use super::memory::MemoryWatch;
-use super::{gains_memory_by_spreading, max_packed_drones, usable_drones};
-use crate::compatibility::Compatibility;
-use crate::dictionary::Dictionary;
-use crate::groups::Loads;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::Loads;
+use keyval_dictionary::spread::{gains_memory_by_spreading, max_packed_drones, usable_drones};
 
 /// A worker counts as busy from this part of a core on.
 const BUSY: f64 = 0.8;
@@ -178,7 +177,7 @@ impl Spreader {
     }
 
     fn review_cluster_clients(&self, dictionary: &Dictionary) -> Option<Decision> {
-        if Compatibility::of(dictionary) < Compatibility::V0_6 || usable_drones(dictionary) < 2 {
+        if usable_drones(dictionary) < 2 {
             return None;
         }
         let streak = self.cluster_clients.streak().filter(|streak| streak.duration >= CLUSTER_CLIENTS_TIME / 2)?;

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use keyval_messages::ownership::Command;
 use keyval_types::{Database, Instant, NodeId, RangeId};
 
-use super::{Decision, Spread, Spreader};
-use crate::compatibility::Compatibility;
-use crate::dictionary::Dictionary;
-use crate::groups::{CompressionLoad, Loads, NodeLoad, PackedLoad, RangeLoad};
-use crate::memory_rules::{MemoryRule, Scope, ScopeUsage};
+use super::{Decision, Spreader};
 use crate::ownership::tests::test_mesh::{RANGES, TestMesh};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{CompressionLoad, Loads, NodeLoad, PackedLoad, RangeLoad};
+use keyval_dictionary::memory_rules::{MemoryRule, Scope, ScopeUsage};
+use keyval_dictionary::spread::Spread;
 
 const MIB: u64 = 1 << 20;
 
@@ -298,11 +297,4 @@ fn cluster_clients_do_not_spread_work_across_slots_or_in_pinned_databases() {
     assert_eq!(run(&|_| Second { pinned: 90, ..on_ports(100, 0) }), [(31, "stay packed")]);
     let day_and_night = |number| if number <= 51 { running(1_000, 300) } else { on_ports(10, 0) };
     assert_eq!(run(&day_and_night), [(81, "stay packed")]);
-}
-
-#[test]
-fn cluster_clients_leave_a_mesh_with_the_defaults_of_0_5_packed() {
-    let mut commander = Commander::new(Spread::Auto, 3, 0);
-    commander.dictionary.apply(&Command::Configure { key: Compatibility::KEY.into(), value: "0.5".into() });
-    assert_eq!(commander.run(200, |_| on_ports(1_000, 0)), []);
 }

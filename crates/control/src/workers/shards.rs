@@ -3,10 +3,10 @@
 //! The mesh uses the highest number that any drone wants. The number doubles, so that each shard
 //! splits in two, until it reaches the node's workers.
 
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 
 use super::WorkerLoad;
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// For how many reviews in a row a worker with shards must be saturated. Its connections have left by then.
 const BUSY_REVIEWS: u32 = 30;
@@ -35,7 +35,7 @@ impl ShardWorkers {
     /// are copied, because that load passes.
     pub fn of(dictionary: &Dictionary, node: NodeId) -> Option<Self> {
         let is_copying = dictionary.shard_chains().any(|(_, chain)| chain.holders.iter().any(|it| !it.state.serves()));
-        if is_copying || dictionary.feature_level() < FeatureLevel::ACTIVE_WORKERS {
+        if is_copying {
             return None;
         }
         Some(Self { own: dictionary.workers_of(node)?.into(), mesh: dictionary.max_workers() })

@@ -1,9 +1,24 @@
 //! The steps of a blocking command, with the replies given by hand.
 
+use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
 use keyval_types::{Address, Incarnation, RangeId};
-use keyval_wire::legacy::requests::encode_request;
 
 use super::*;
+
+/// A request in short: its step with the waiter, if it has one, and its command.
+fn describe(request: &RangeRequest) -> String {
+    let words: Vec<_> = request.words.iter().map(|word| String::from_utf8_lossy(word)).collect();
+    let command = words.join(" ");
+    let RangeOperation::Blocking(waiter, step) = &request.operation else { return command };
+    let waiter = format!("{}-{}-{}", waiter.incarnation, waiter.client, waiter.first_attempt);
+    match step {
+        BlockingStep::Attempt(number) => format!("ATTEMPT {} {waiter} {number} {command}", words[1]),
+        BlockingStep::Join | BlockingStep::JoinFor(_) => format!("JOIN {waiter} {command}"),
+        BlockingStep::Await(hold) => format!("AWAIT {waiter} {}", hold.as_millis()),
+        BlockingStep::Leave => format!("LEAVE {waiter}"),
+        BlockingStep::Recall(number) => format!("RECALL {waiter} {number}"),
+    }
+}
 
 struct Case {
     command: BlockingCommand,
@@ -16,7 +31,7 @@ impl Case {
         let words = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         let config = Config {
             id: WaiterId { incarnation: Incarnation(1), client: 7, first_attempt: 0 },
-            request: Request { range: RangeId(0), words, write: true, session: 0 },
+            request: RangeRequest::command(RangeId(0), words, true),
             timeout: Duration::from_millis(timeout_ms),
             park: Duration::from_secs(1),
         };
@@ -39,9 +54,7 @@ impl Case {
         let mut effects = Vec::new();
         self.command.step(self.now, input, &mut effects);
         let show = |effect| match effect {
-            Effect::Send { request, .. } | Effect::Notify(request) => {
-                String::from_utf8(encode_request(request).words.join(&b' ')).expect("text")
-            }
+            Effect::Send { request, .. } | Effect::Notify(request) => describe(&request),
             Effect::Finish(Some(Reply::Error(text))) => text.split(' ').next().unwrap_or_default().to_owned(),
             Effect::Finish(Some(reply)) => format!("{reply:?}"),
             effect => format!("{effect:?}"),

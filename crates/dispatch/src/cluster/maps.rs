@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Member, MemberState, Role};
 use keyval_types::{MeshId, NodeId, Slot};
 
-use super::roles::{Replica, Roles, future_primaries, has_fixed_roles, has_single_head, is_offered, replica_address};
+use super::roles::{Replica, Roles, is_offered, replica_address};
 use super::{host_and_port, node_hex};
 use crate::errors;
 use crate::view::View;
@@ -120,11 +120,7 @@ impl<'a> Map<'a> {
     /// `CLUSTER SLOTS`. After `READONLY`, the replicas of a slot are the nodes with a copy, if those serve reads.
     pub fn slots(&self, readonly: bool) -> Reply {
         let dictionary = self.dictionary;
-        let is_fixed = has_fixed_roles(dictionary);
-        let is_by_layout = !is_fixed && !has_single_head(dictionary);
-        let lists_copies = readonly && dictionary.settings.read_any.is_some() && (is_fixed || is_by_layout);
-        // phpredis fails if a primary without replicas redirects it to a node that it has not heard of.
-        let newcomers = if is_by_layout { future_primaries(dictionary) } else { Vec::new() };
+        let lists_copies = readonly && dictionary.settings.read_any.is_some();
         let fallback = self.roles.fallback_replica();
         let mut descriptions = Vec::new();
         for ((first, last), members) in runs(self.published, lists_copies) {
@@ -134,8 +130,6 @@ impl<'a> Map<'a> {
                 let offered = self.roles.replicas_of(head.node.id).filter(|it| is_offered(dictionary, it.member));
                 replicas.extend(offered.chain(fallback).map(Endpoint::of_replica));
             }
-            let unlisted = newcomers.iter().filter(|drone| members.iter().all(|it| it.node.id != drone.node.id));
-            replicas.extend(unlisted.copied().map(Endpoint::cluster_port));
             let endpoints = std::iter::once(Endpoint::cluster_port(head)).chain(replicas);
             let mut description = vec![Reply::Integer(first.into()), Reply::Integer(last.into())];
             description.extend(endpoints.filter_map(|endpoint| self.slot_node(endpoint)));
@@ -146,9 +140,6 @@ impl<'a> Map<'a> {
 
     /// The endpoint at which clients read from a node's copies.
     fn reading_port(&self, member: &'a Member) -> Option<Endpoint<'a>> {
-        if !has_fixed_roles(self.dictionary) {
-            return Some(Endpoint::cluster_port(member));
-        }
         let address = replica_address(self.dictionary, member.node.id)?;
         is_offered(self.dictionary, member).then_some(Endpoint { member, address, is_replica_port: true })
     }
@@ -195,22 +186,14 @@ impl<'a> Map<'a> {
         let me = self.view.me.node;
         let mut lines = Vec::new();
         for member in self.dictionary.roster.values().filter(|it| it.node.id == me || it.node.role == Role::Drone) {
-            lines.extend(match self.roles.primary_of_cluster_port(member.node.id) {
-                Some(primary) => self.replica_line(Endpoint::cluster_port(member), primary),
-                None => self.primary_line(member, by_node.get(&member.node.id).map_or(&[][..], |runs| runs)),
-            });
+            lines.extend(self.primary_line(member, by_node.get(&member.node.id).map_or(&[][..], |runs| runs)));
         }
-        if has_fixed_roles(self.dictionary) {
-            let replicas = self.roles.replicas.iter();
-            lines.extend(replicas.filter_map(|it| self.replica_line(Endpoint::of_replica(*it), it.primary)));
-        }
+        lines.extend(
+            self.roles.replicas.iter().filter_map(|it| self.replica_line(Endpoint::of_replica(*it), it.primary)),
+        );
         if self.view.member().is_none() {
             let (host, port) = host_and_port(&self.view.me.addresses.cluster).unwrap_or_default();
-            let role = match self.roles.primary_of_cluster_port(me) {
-                Some(primary) => format!("slave {}", node_hex(self.dictionary.mesh, primary.node.id)),
-                None => "master -".to_owned(),
-            };
-            lines.push(format!("{} {host}:{port}@0 myself,{role} 0 0 0 connected", own_id(self.view)));
+            lines.push(format!("{} {host}:{port}@0 myself,master - 0 0 0 connected", own_id(self.view)));
         }
         Reply::Verbatim(lines.into_iter().map(|line| line + "\n").collect())
     }
@@ -218,7 +201,7 @@ impl<'a> Map<'a> {
     /// `CLUSTER REPLICAS`: the lines of `CLUSTER NODES` for the replicas of a primary.
     pub fn replicas(&self, id: &[u8]) -> Result<Reply, Reply> {
         let Endpoint { member, is_replica_port, .. } = self.find(id)?;
-        if is_replica_port || self.roles.primary_of_cluster_port(member.node.id).is_some() {
+        if is_replica_port {
             return Err(Reply::error("ERR The specified node is not a master"));
         }
         let replicas = self.roles.replicas_of(member.node.id).map(Endpoint::of_replica);
@@ -239,7 +222,7 @@ impl<'a> Map<'a> {
     fn primary_line(&self, member: &Member, runs: &[Run]) -> Option<String> {
         let endpoint = Endpoint::cluster_port(member);
         // Some clients insist on connecting to every node that is not flagged `fail`.
-        let is_gone = has_fixed_roles(self.dictionary) && runs.is_empty() && !is_offered(self.dictionary, member);
+        let is_gone = runs.is_empty() && !is_offered(self.dictionary, member);
         let (flags, link) = match member.standing {
             _ if self.is_asked(endpoint) => ("myself,master", "connected"),
             _ if is_gone => ("master,fail", "disconnected"),

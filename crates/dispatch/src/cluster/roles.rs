@@ -11,18 +11,13 @@
 //! - The replica port of a drone that has failed or is leaving follows that drone itself, so that
 //!   no other primary loses its replica. While no steady drone has slots, the slot map also names
 //!   a replica port of a steady drone, because some clients forget every endpoint that it omits.
-//!
-//! A mesh with `compatibility` 0.6 or lower has no replica ports. While one node heads all its
-//! slots, the cluster ports of the other drones are that node's replicas, and otherwise every node
-//! is a primary.
 
 use keyval_control::availability::Availability;
-use keyval_control::compatibility::Compatibility;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Chain, Member, Role};
-use keyval_types::{NodeId, RangeId};
+use keyval_messages::ownership::{Chain, Member};
+use keyval_types::NodeId;
 
 use super::host_and_port;
 use crate::view::{PortKind, View};
@@ -43,11 +38,6 @@ pub fn heads_a_slot(dictionary: &Dictionary, node: NodeId) -> bool {
     dictionary.sharded().any(|(_, chain)| chain.head().is_some_and(|head| head.node == node))
 }
 
-/// Whether the drones have replica ports, and every cluster port is a primary.
-pub fn has_fixed_roles(dictionary: &Dictionary) -> bool {
-    Compatibility::of(dictionary) >= Compatibility::V0_7
-}
-
 /// The node whose cluster port the replica port of `node` follows. None if it has no replica port.
 pub fn followed_by(dictionary: &Dictionary, node: NodeId) -> Option<NodeId> {
     let replicas = replica_ports(dictionary);
@@ -57,7 +47,7 @@ pub fn followed_by(dictionary: &Dictionary, node: NodeId) -> Option<NodeId> {
 /// The address of a drone's replica port.
 pub(super) fn replica_address(dictionary: &Dictionary, node: NodeId) -> Option<&str> {
     let address = dictionary.operations().replica_port(node)?;
-    (has_fixed_roles(dictionary) && host_and_port(address).is_some()).then_some(address)
+    host_and_port(address).is_some().then_some(address)
 }
 
 fn is_leaving(dictionary: &Dictionary, member: &Member) -> bool {
@@ -70,15 +60,7 @@ fn is_steady(dictionary: &Dictionary, member: &Member) -> bool {
 
 /// Whether clients should connect to a node's ports. One that leaves closes them soon after its last slot has moved.
 pub(super) fn is_offered(dictionary: &Dictionary, member: &Member) -> bool {
-    let has_left = has_fixed_roles(dictionary) && is_leaving(dictionary, member);
-    member.serves() && (!has_left || heads_a_slot(dictionary, member.node.id))
-}
-
-/// The drones that are up and head no slot, but may soon.
-pub(super) fn future_primaries(dictionary: &Dictionary) -> Vec<&Member> {
-    let is_available = |member: &&Member| member.node.role == Role::Drone && member.serves() && !member.drains;
-    let drones = dictionary.roster.values().filter(is_available);
-    drones.filter(|member| !heads_a_slot(dictionary, member.node.id)).collect()
+    member.serves() && (!is_leaving(dictionary, member) || heads_a_slot(dictionary, member.node.id))
 }
 
 /// An endpoint that is shown as a replica.
@@ -111,20 +93,10 @@ fn replica_ports(dictionary: &Dictionary) -> Vec<Replica<'_>> {
     replicas
 }
 
-/// The node whose replicas the other cluster ports are, in a mesh without fixed roles.
-fn only_primary(dictionary: &Dictionary) -> Option<&Member> {
-    if has_fixed_roles(dictionary) || !has_single_head(dictionary) {
-        return None;
-    }
-    dictionary.member(dictionary.chain(RangeId(0)).head()?.node).filter(|head| has_cluster_port(head))
-}
-
 /// The roles of all endpoints, as the asked one reports them.
 pub(crate) struct Roles<'a> {
     published: &'a Published,
     me: NodeId,
-    /// See [`only_primary`].
-    only_primary: Option<&'a Member>,
     /// Whether or not their nodes are up.
     pub replicas: Vec<Replica<'a>>,
     /// Whether the client is connected to this node's replica port.
@@ -136,18 +108,10 @@ impl<'a> Roles<'a> {
     pub fn of(view: &'a View) -> Option<Self> {
         let published = view.published.as_deref()?;
         let dictionary = &*published.dictionary;
-        let only_primary = only_primary(dictionary);
-        let replicas = match only_primary {
-            Some(primary) => {
-                let others = dictionary.roster.values().filter(|member| member.node.id != primary.node.id);
-                let drones = others.filter(|member| member.node.role == Role::Drone && has_cluster_port(member));
-                drones.map(|member| Replica { member, address: &member.node.addresses.cluster, primary }).collect()
-            }
-            None => replica_ports(dictionary),
-        };
+        let replicas = replica_ports(dictionary);
         // A view for the replica port has that port's address in place of the cluster port's.
         let is_on_replica_port = replica_address(dictionary, view.me.node) == Some(&view.me.addresses.cluster);
-        Some(Self { published, me: view.me.node, only_primary, replicas, is_on_replica_port })
+        Some(Self { published, me: view.me.node, replicas, is_on_replica_port })
     }
 
     /// The roles for `ROLE`, `INFO` and `HELLO`. On the client port every node is a primary.
@@ -155,17 +119,10 @@ impl<'a> Roles<'a> {
         if view.door == PortKind::Cluster { Self::of(view) } else { None }
     }
 
-    /// The primary of a node's cluster port, if that port is shown as a replica.
-    pub fn primary_of_cluster_port(&self, node: NodeId) -> Option<&'a Member> {
-        self.only_primary.filter(|primary| primary.node.id != node)
-    }
-
     /// The primary of the asked endpoint, if that is a replica.
     pub fn own_primary(&self) -> Option<&'a Member> {
-        if self.is_on_replica_port {
-            return self.replicas.iter().find(|it| it.member.node.id == self.me).map(|replica| replica.primary);
-        }
-        self.primary_of_cluster_port(self.me)
+        let own = self.replicas.iter().find(|it| self.is_on_replica_port && it.member.node.id == self.me)?;
+        Some(own.primary)
     }
 
     /// The replicas of a node's cluster port.
@@ -177,7 +134,7 @@ impl<'a> Roles<'a> {
     pub fn fallback_replica(&self) -> Option<Replica<'a>> {
         let dictionary = &*self.published.dictionary;
         let mut steady_drones = dictionary.drones().filter(|drone| is_steady(dictionary, drone));
-        if !has_fixed_roles(dictionary) || steady_drones.any(|drone| heads_a_slot(dictionary, drone.node.id)) {
+        if steady_drones.any(|drone| heads_a_slot(dictionary, drone.node.id)) {
             return None;
         }
         self.replicas.iter().copied().find(|replica| is_steady(dictionary, replica.member))
@@ -185,7 +142,7 @@ impl<'a> Roles<'a> {
 
     /// The replication offset of every endpoint.
     pub fn offset(&self) -> i64 {
-        if self.replicas.is_empty() && self.own_primary().is_none() { 0 } else { OFFSET }
+        if self.replicas.is_empty() { 0 } else { OFFSET }
     }
 
     /// The replicas that the asked primary reports as connected. Clients expect `WAIT` to count as
@@ -195,10 +152,6 @@ impl<'a> Roles<'a> {
         let dictionary = &self.published.dictionary;
         let copies = |chain: &'a Chain| chain.serving().filter(|holder| availability.is_reachable(holder));
         let replicas = self.replicas_of(self.me);
-        if self.only_primary.is_some() {
-            let chain = dictionary.chain(RangeId(0));
-            return replicas.filter(|it| copies(chain).any(|holder| holder.node == it.member.node.id)).collect();
-        }
         let is_replicated = dictionary.chains.iter().all(|chain| copies(chain).count() > 1);
         replicas.filter(|_| is_replicated).collect()
     }

@@ -5,13 +5,11 @@ mod tuning;
 
 use keyval_acl::ChannelDefault;
 use keyval_acl::log::Log;
-use keyval_control::compatibility::effective_config;
-use keyval_control::redis_version::RedisVersion;
+use keyval_dictionary::redis_version::RedisVersion;
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::statistics::{Config, Percentiles};
-use keyval_types::FeatureLevel;
 
 use super::values;
 use crate::measurements::LogKind;
@@ -233,11 +231,6 @@ impl Parameter {
         matches!(self.kind, Kind::Fixed(None, _))
     }
 
-    /// The feature level from which every node obeys it.
-    pub fn level(&self) -> FeatureLevel {
-        if self.name == RedisVersion::PARAMETER { FeatureLevel::REDIS_VERSION } else { FeatureLevel::OLDEST_LIVE }
-    }
-
     pub fn value(&self, view: &View) -> String {
         match self.kind {
             Kind::Effective(get, _) | Kind::ReadOnly(get) | Kind::Derived(get, _) => get(view),
@@ -249,8 +242,7 @@ impl Parameter {
                 values.into_iter().find(|(name, _)| *name == stored).map(|(_, value)| value).unwrap_or_default()
             }
             Kind::Remembered(default, _) => {
-                let config = view.published.as_ref().map(|published| effective_config(&published.dictionary));
-                let stored = config.as_ref().and_then(|config| config.remembered.get(self.name));
+                let stored = view.config().and_then(|config| config.remembered.get(self.name));
                 stored.map_or(default, String::as_str).into()
             }
         }

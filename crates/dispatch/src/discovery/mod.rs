@@ -12,7 +12,7 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
 pub(super) use keyval_engine::commands::permissions::SWITCH_CHANNEL;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::{Member, MemberState, Role};
 use keyval_types::NodeId;

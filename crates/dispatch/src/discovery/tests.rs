@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::{MemberState, Role};
 use keyval_types::NodeId;
 

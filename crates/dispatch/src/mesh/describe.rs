@@ -2,21 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-
 use super::{Clearance, View};
 use keyval_control::availability::{Availability, commander_lease_expired};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
-use keyval_control::event_log::RecordedEvent;
-use keyval_control::groups::KeyLayout;
-use keyval_control::spread::ShardCounts;
+use keyval_control::spread::shard_counts;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::event_log::RecordedEvent;
 use keyval_messages::election::Membership;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::{
-    Commander, EventStatus, FeatureLevelStatus, Head, Location, Map, NodeCounts, NodeName, NodeStatus, Nodes,
-    PinnedDatabase, RangeCounts, ReplicaStatus, Run,
+    Commander, EventStatus, FeatureLevelStatus, GroupRange, Head, KeyLayout, Location, Map, NodeCounts, NodeName,
+    NodeStatus, Nodes, PinnedDatabase, RangeCounts, ReplicaStatus, Run, ShardRanges,
 };
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Slot};
 
@@ -121,6 +118,7 @@ pub fn nodes(view: &View<'_>) -> Nodes {
             version: 0,
             nodes: vec![node_status(view, &me, Share::default(), &Membership::default(), false)],
             feature_level: None,
+            shards: BTreeMap::new(),
         };
     };
     let shares = shares(&published.dictionary);
@@ -135,23 +133,14 @@ pub fn nodes(view: &View<'_>) -> Nodes {
         })
         .collect();
     nodes.sort_by(|a, b| (natural(&a.name), &a.id).cmp(&(natural(&b.name), &b.id)));
-    Nodes { version: published.dictionary.version.0, nodes, feature_level: Some(feature_level(&published.dictionary)) }
-}
-
-/// The reply to `MESH NODES`.
-#[derive(Serialize)]
-pub(super) struct NodesWithShards {
-    #[serde(flatten)]
-    nodes: Nodes,
-    /// By node id.
-    shards: BTreeMap<String, ShardCounts>,
-}
-
-/// [`nodes`], and the shards of each.
-pub(super) fn nodes_with_shards(view: &View<'_>) -> NodesWithShards {
-    let counts = view.published.map(|published| ShardCounts::by_node(&published.dictionary)).unwrap_or_default();
-    let shards = counts.into_iter().map(|(node, counts)| (node.to_string(), counts)).collect();
-    NodesWithShards { nodes: nodes(view), shards }
+    let shards =
+        shard_counts(&published.dictionary).into_iter().map(|(node, counts)| (node.to_string(), counts)).collect();
+    Nodes {
+        version: published.dictionary.version.0,
+        nodes,
+        feature_level: Some(feature_level(&published.dictionary)),
+        shards,
+    }
 }
 
 pub(super) fn feature_level(dictionary: &Dictionary) -> FeatureLevelStatus {
@@ -253,44 +242,6 @@ pub fn map(view: &View<'_>) -> Result<Map, String> {
         served: availability.is_served(chain),
         holders: replicas(dictionary, chain),
     });
-    Ok(Map { version: dictionary.version.0, ranges: total, runs, databases: databases.collect() })
-}
-
-/// The reply to `MESH MAP`.
-#[derive(Serialize)]
-pub(super) struct MapWithGroups {
-    #[serde(flatten)]
-    map: Map,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    groups: Vec<GroupRange>,
-    /// The ranges that hold no keys now, and are kept for key groups or a pinned database 0.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    spare_ranges: Vec<u16>,
-    layout: KeyLayout,
-    /// The shards with several ranges. Any other range is a shard of its own.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    shards: Vec<ShardRanges>,
-}
-
-#[derive(Serialize)]
-struct ShardRanges {
-    id: u16,
-    ranges: Vec<u16>,
-    holders: Vec<ReplicaStatus>,
-}
-
-#[derive(Serialize)]
-struct GroupRange {
-    name: String,
-    range: u16,
-    served: bool,
-    holders: Vec<ReplicaStatus>,
-}
-
-/// [`map`], the ranges for key groups, and the shards.
-pub(super) fn map_with_groups(view: &View<'_>) -> Result<MapWithGroups, String> {
-    let published = view.published.ok_or(NO_MESH)?;
-    let (dictionary, availability) = (&published.dictionary, availability(view, published));
     let groups = dictionary.groups().groups().iter().filter(|group| dictionary.is_group_range(group.range));
     let groups = groups.map(|group| {
         let chain = dictionary.chains.get(usize::from(group.range.0));
@@ -307,8 +258,16 @@ pub(super) fn map_with_groups(view: &View<'_>) -> Result<MapWithGroups, String> 
         let ranges: Vec<u16> = dictionary.shard_with(id).ranges().iter().map(|range| range.0).collect();
         (ranges.len() > 1).then(|| ShardRanges { id: id.first_range().0, ranges, holders: replicas(dictionary, chain) })
     });
-    let shards = shards.collect();
-    Ok(MapWithGroups { map: map(view)?, groups: groups.collect(), spare_ranges: spare.collect(), layout, shards })
+    Ok(Map {
+        version: dictionary.version.0,
+        ranges: total,
+        runs,
+        databases: databases.collect(),
+        groups: groups.collect(),
+        spare_ranges: spare.collect(),
+        layout,
+        shards: shards.collect(),
+    })
 }
 
 /// `MESH LOCATE`.

@@ -1,7 +1,7 @@
 //! `MESH GROUP`: its arguments and its report. The dictionary validates a change, so that all nodes refuse the same ones.
 
 use bytes::Bytes;
-use keyval_control::groups::{GroupChange, GroupsReport};
+use keyval_dictionary::groups::{GroupChange, GroupsReport};
 use keyval_engine::commands::groups::{GroupOrigin, Pattern};
 use keyval_messages::client::Reply;
 
@@ -11,13 +11,11 @@ const PATTERN_SYNTAX: &str = "ERR syntax error: expected PREFIX <prefix> or KEY 
 
 /// Whether a `MESH` command is `MESH GROUP LIST`. Its figures come from other nodes, so the caller collects them instead of calling
 /// [`dispatch`](super::dispatch), and replies with [`groups_reply`].
-#[doc(hidden)]
 pub fn lists_groups(arguments: &[Bytes]) -> bool {
     matches!(arguments, [_, group, list] if group.eq_ignore_ascii_case(b"group") && list.eq_ignore_ascii_case(b"list"))
 }
 
 /// The reply to `MESH GROUP LIST`.
-#[doc(hidden)]
 pub fn groups_reply(result: Result<GroupsReport, String>) -> Reply {
     result.map_or_else(|why| order_reply(Err(why)), |report| json_reply(&report))
 }

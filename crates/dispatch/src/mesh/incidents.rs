@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use super::{Clearance, View, describe, text};
-use keyval_control::backups::describe_time;
-use keyval_control::incidents::{IncidentDetails, IncidentList, IncidentStatus, Reporter};
+use keyval_dictionary::backups::describe_time;
+use keyval_dictionary::incidents::{IncidentDetails, IncidentList, IncidentStatus, Reporter};
 use keyval_messages::events::EventKind;
 use keyval_messages::node::report::Symptom;
 use keyval_messages::status::Problem;

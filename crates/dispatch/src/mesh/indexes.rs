@@ -1,6 +1,6 @@
 //! `MESH INDEXES`, from which the tools copy the definitions of the search indexes.
 
-use keyval_control::indexes::Indexes;
+use keyval_dictionary::indexes::Indexes;
 use keyval_messages::client::Reply;
 
 /// For each index: its database, the arguments of its `FT.CREATE`, and its aliases.

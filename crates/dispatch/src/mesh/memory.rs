@@ -1,8 +1,8 @@
 //! `MESH MEMORY`: its arguments and its report. The dictionary checks what depends on the key groups.
 
 use bytes::Bytes;
-use keyval_control::groups::{GroupChange, show_bytes};
-use keyval_control::memory_rules::{MemoryReport, RuleEdit, Scope, Target, Update};
+use keyval_dictionary::groups::{GroupChange, show_bytes};
+use keyval_dictionary::memory_rules::{MemoryReport, RuleEdit, Scope, Target, Update};
 use keyval_messages::client::Reply;
 use keyval_types::{Database, Eviction};
 
@@ -17,13 +17,11 @@ const SYNTAX: &str = "ERR syntax error: expected DATABASE <number> or GROUP <nam
 
 /// Whether a `MESH` command is `MESH MEMORY LIST`. Its figures come from other nodes, so the caller collects them instead of calling
 /// [`dispatch`](super::dispatch), and replies with [`memory_reply`].
-#[doc(hidden)]
 pub fn lists_memory(arguments: &[Bytes]) -> bool {
     matches!(arguments, [_, memory, list] if memory.eq_ignore_ascii_case(b"memory") && list.eq_ignore_ascii_case(b"list"))
 }
 
 /// The reply to `MESH MEMORY LIST`.
-#[doc(hidden)]
 pub fn memory_reply(result: Result<MemoryReport, String>) -> Reply {
     result.map_or_else(|why| order_reply(Err(why)), |report| json_reply(&report))
 }

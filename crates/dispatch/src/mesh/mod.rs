@@ -5,7 +5,6 @@
 //! forwards them to the commander. Everything here is a pure function of a [`View`]. The calling actor assembles the view, and
 //! does the waiting for `MESH WATCH`.
 
-pub mod deprecated;
 mod describe;
 mod explain;
 mod groups;
@@ -30,12 +29,12 @@ use serde::Serialize;
 use crate::clearance::Clearance;
 use keyval_control::backups::{BackupStatus, FullStatus};
 use keyval_control::data_size::DataSize;
-use keyval_control::deprecated::reserved_setting;
-use keyval_control::election::Published;
-use keyval_control::event_log::EventLog;
-use keyval_control::groups::GroupChange;
-use keyval_control::heartbeat::Leases;
 use keyval_control::spread::ShardsStatus;
+use keyval_dictionary::Leases;
+use keyval_dictionary::Published;
+use keyval_dictionary::event_log::EventLog;
+use keyval_dictionary::groups::GroupChange;
+use keyval_dictionary::log_entry::is_reserved_setting;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_messages::monitoring::ReportRequest;
@@ -44,26 +43,18 @@ use keyval_messages::ownership::{NodeDescriptor, Order};
 use keyval_messages::status::{ArchiveCheck, Problem, Status, TlsStatus, Verification};
 use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 
-#[doc(hidden)]
 pub use crate::configuration::unset_value;
 pub use describe::{locate, map, nodes};
 pub use explain::explain;
-#[doc(hidden)]
 pub use groups::{groups_reply, lists_groups};
-#[doc(hidden)]
 pub use incidents::recent_losses;
-#[doc(hidden)]
 pub use memory::{lists_memory, memory_reply};
-#[doc(hidden)]
 pub use problems::problems;
 pub use removal::{MapReplicas, drain_warning, drop_warning};
 pub use reports::{MAX_REPORT_ENTRIES, count_and_rescan, report_count, reports_reply};
-#[doc(hidden)]
 pub use settings::{SavedGroup, SavedRule, SettingsReport};
 pub(super) use table::COMMANDS;
 pub use watch::{has_new_events, watch_reply};
-
-pub use crate::deprecated::mesh::*;
 
 /// How long a `MESH WATCH` may be held until something happens.
 pub const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -202,8 +193,8 @@ const HELP: &[&str] = &[
     "    Pause client writes in the whole mesh, optionally with a timeout. Reads continue.",
     "RESUME [BRIEF]",
     "    Resume client writes. With BRIEF, only if the pause has a timeout.",
-    "FOLLOW <slot|range:N> [<epoch> <sequence> [AFTER <key>|UNTIL <sequence>]]",
-    "    Return the next piece of a slot's range and the writes since a position, as CBOR.",
+    "FOLLOW level:<level>:<range> [<epoch> <sequence> [AFTER <key>|UNTIL <sequence>]]",
+    "    Return the next piece of a range and the writes since a position, as CBOR.",
     "STAMPS",
     "    Return the last write of each range, and whether its writes are paused.",
     "LOG <READ <cursors>|CUT>",
@@ -274,8 +265,8 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
                 last_loss_ms: incidents::last_loss_ms(view),
             })
         }
-        (b"NODES", []) => json(&describe::nodes_with_shards(view)),
-        (b"MAP", []) => or_refusal(describe::map_with_groups(view)),
+        (b"NODES", []) => json(&nodes(view)),
+        (b"MAP", []) => or_refusal(map(view)),
         (b"LOCATE", [key]) => or_refusal(explain::locate_with_group(view, key)),
         (b"EXPLAIN", [what]) => or_refusal(text(what).and_then(|what| explain::explain_with_group(view, what))),
         (b"VERIFY", []) => match view.published {
@@ -395,10 +386,10 @@ pub fn check_reply(result: Result<ArchiveCheck, String>) -> Reply {
 
 fn configure(key: &[u8], value: &[u8]) -> Result<Order, String> {
     let key = text(key)?;
-    match reserved_setting(key) {
-        Some(why) => Err(format!("REFUSED {why}")),
-        None => Ok(Order::Configure { key: key.into(), value: text(value)?.into() }),
+    if is_reserved_setting(key) {
+        return Err("REFUSED that is no setting".into());
     }
+    Ok(Order::Configure { key: key.into(), value: text(value)?.into() })
 }
 
 /// Parses a weight. None stands for `own`, the node's own setting.

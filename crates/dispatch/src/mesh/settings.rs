@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_acl::DEFAULT_USER;
-use keyval_control::compatibility::Compatibility;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::memory_rules::{MemoryRule, Scope};
-use keyval_control::spread::Spread;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::compatibility::Compatibility;
+use keyval_dictionary::memory_rules::{MemoryRule, Scope};
+use keyval_dictionary::spread::Spread;
 use keyval_engine::commands::groups::{Group, GroupOrigin, PIN_GROUP, Pattern, RuleState};
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{MeshSettings, OnTotalLoss};
+use keyval_types::time_text;
 use serde::{Deserialize, Serialize};
 
 use super::View;
@@ -22,10 +23,10 @@ use crate::configuration::is_parameter;
 /// The reply to `MESH SETTINGS`.
 #[derive(Serialize)]
 pub(super) struct MeshSettingsReport {
-    /// The fields of release 0.3.0.
+    /// What a backup stores as its `settings`.
     #[serde(flatten)]
-    released: SettingsReport,
-    /// The release whose defaults the mesh uses. It is not among `settings`, which the tools of 0.3.0 send to a mesh of that release.
+    settings: SettingsReport,
+    /// Without it, a restore takes the backup for one of release 0.3.0.
     compatibility: Compatibility,
     /// `placement.spread`.
     spread: Spread,
@@ -83,7 +84,7 @@ pub(super) fn report(view: &View<'_>) -> Result<MeshSettingsReport, String> {
         Scope::Group(_) => None,
     });
     let is_nopass = |password| dictionary.users.get(DEFAULT_USER, password).is_some_and(|user| user.is_nopass());
-    let released = SettingsReport {
+    let settings = SettingsReport {
         parameters: parameters(&dictionary.config),
         settings: settings(&dictionary.settings),
         sizing: sizing(&dictionary.settings),
@@ -94,8 +95,8 @@ pub(super) fn report(view: &View<'_>) -> Result<MeshSettingsReport, String> {
         default_has_node_password: is_nopass(None) != is_nopass(Some("any")),
     };
     Ok(MeshSettingsReport {
-        released,
-        compatibility: Compatibility::of(dictionary),
+        settings,
+        compatibility: dictionary.compatibility(),
         spread: dictionary.spread(),
         overrides: dictionary.operations().overrides().clone(),
     })
@@ -137,7 +138,7 @@ fn sizing(settings: &MeshSettings) -> BTreeMap<String, String> {
 }
 
 fn span(duration: Duration) -> String {
-    humantime::format_duration(duration).to_string()
+    time_text::format_duration(duration)
 }
 
 fn will_be_pinned(dictionary: &Dictionary) -> bool {
@@ -167,7 +168,7 @@ mod tests {
         let mesh = MeshSettings::default();
         let (restored, compared) = (settings(&mesh), sizing(&mesh));
         for key in keyval_control::ownership::CHANGEABLE {
-            let has_own_field = ["compatibility", "databases.pin_zero", "placement.spread"].contains(key);
+            let has_own_field = ["databases.pin_zero", "placement.spread"].contains(key);
             assert!(restored.contains_key(*key) || compared.contains_key(*key) || has_own_field, "{key}");
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::election::Membership;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::heartbeat::FullNodes;

@@ -20,7 +20,6 @@ pub(crate) const MAX_KEYS_PARAMETER: &str = "tracking-table-max-keys";
 pub(crate) const DEFAULT_MAX_KEYS: &str = "1000000";
 
 /// The limit on the number of keys that each node tracks, if there is one.
-#[doc(hidden)]
 pub fn max_keys(config: &RuntimeConfig) -> Option<usize> {
     let text = config.remembered.get(MAX_KEYS_PARAMETER).map_or(DEFAULT_MAX_KEYS, String::as_str);
     text.parse::<usize>().ok().filter(|count| *count > 0)

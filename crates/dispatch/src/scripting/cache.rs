@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use keyval_control::dictionary::scripts::CACHED;
+use keyval_dictionary::scripts::CACHED;
 use keyval_engine::commands::scripting::Sha;
 use keyval_messages::scripts::{ScriptChange, Scripts};
 
@@ -32,7 +32,6 @@ impl EvalCache {
     }
 
     /// Like [`EvalCache::get`], for a script that is about to run again.
-    #[doc(hidden)]
     pub fn reuse(&mut self, sha: Sha, committed: &Scripts) -> Option<Bytes> {
         let entry = self.scripts.iter_mut().find(|entry| entry.sha == sha)?;
         entry.is_reused = true;
@@ -45,7 +44,6 @@ impl EvalCache {
     }
 
     /// Adds one of the `committed` scripts, so that its use is recorded. A script from before a flush must not come back that way.
-    #[doc(hidden)]
     pub fn renew(&mut self, sha: Sha, source: &Bytes, committed: &Scripts) {
         if self.flushes <= committed.flushes && self.reuse(sha, committed).is_none() {
             self.push(Entry { sha, source: source.clone(), is_reused: true }, committed);

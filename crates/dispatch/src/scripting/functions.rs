@@ -1,7 +1,7 @@
 //! The subcommands of `FUNCTION`.
 
 use bytes::Bytes;
-use keyval_control::dictionary::scripts::LIBRARIES;
+use keyval_dictionary::scripts::LIBRARIES;
 use keyval_engine::commands::glob;
 use keyval_engine::commands::scripting::{Error, check_library, load_limits};
 use keyval_engine::rdb::{self, DecodeError};
@@ -107,7 +107,7 @@ pub(super) fn stats(catalog: &Catalog<'_>, _: &[Bytes]) -> Result<Step, Reply> {
 fn check(catalog: &Catalog<'_>, sources: &[Bytes]) -> Result<Vec<Library>, Reply> {
     let (limits, mut libraries, mut bytes) = (load_limits(catalog.clock), Vec::new(), 0);
     for source in sources {
-        let library = check_library(source, &limits).map_err(|error| match error {
+        let library = check_library(source, catalog.redis_version, &limits).map_err(|error| match error {
             Error::Failed(text) => Reply::error(text),
             Error::Stopped(_) => {
                 Reply::error("ERR Error registering functions: ERR FUNCTION LOAD timeout or memory limit")

@@ -12,7 +12,8 @@ use bytes::Bytes;
 pub use cache::EvalCache;
 use keyval_engine::commands::DataCommand;
 use keyval_engine::commands::scripting::{Error, ScriptKind, Sha, load_limits, with_revision, with_vm};
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::RangeRequest;
 use keyval_types::RangeId;
 pub(super) use table::COMMANDS;
 
@@ -83,9 +84,9 @@ impl Catalog<'_> {
 }
 
 /// The requests that stop every long script in a mesh with this many ranges.
-pub fn kill_requests(ranges: usize) -> (Vec<Request>, Merge) {
+pub fn kill_requests(ranges: usize) -> (Vec<RangeRequest>, Merge) {
     let words = keyval_engine::commands::scripting::kill_request();
-    let request = |range| Request { range: RangeId(range as u16), words: words.clone(), write: false, session: 0 };
+    let request = |range| RangeRequest::command(RangeId(range as u16), words.clone(), false);
     ((0..ranges).map(request).collect(), Merge::any_success())
 }
 
@@ -100,7 +101,6 @@ fn is_flush_mode(arguments: &[Bytes]) -> bool {
 
 /// Whether a script, or an `EXEC` with one, is expected to stay within its slot on the cluster
 /// port. One without keys usually works on all keys of its node, so later commands wait for it.
-#[doc(hidden)]
 pub fn is_confined_on_cluster_port(script: keyval_engine::commands::Args<'_>) -> bool {
     keyval_engine::commands::Call::new(script).is_none_or(|call| call.first_key().is_some())
 }

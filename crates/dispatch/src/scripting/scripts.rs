@@ -1,7 +1,7 @@
 //! The subcommands of `SCRIPT`.
 
 use bytes::Bytes;
-use keyval_control::dictionary::scripts::{EvictionRisk, is_loaded};
+use keyval_dictionary::scripts::{EvictionRisk, is_loaded};
 use keyval_engine::commands::scripting::{Sha, no_script};
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::ScriptChange;

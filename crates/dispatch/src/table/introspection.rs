@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::{TABLE, key_specs, lookup};
 use crate::action::{CommandOutcome, ran};
 use crate::help::help;
-use crate::search::with_categories_of;
 use crate::spec::{DEFAULTS, Flags, KeyPlaces, Spec, Work, movable_keys};
 use crate::view::{ConnectionState, View};
 use crate::{errors, glob};
@@ -22,7 +21,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
     summary: "Returns details of all commands.",
     complexity: "O(N) in the number of commands",
     subcommands: SUBCOMMANDS,
-    work: Work::Connection(|_, view, _| Reply::Array(TABLE.iter().map(|spec| info(spec, view)).collect()).into()),
+    work: Work::Connection(|_, _, _| Reply::Array(TABLE.iter().map(|spec| info(spec)).collect()).into()),
     ..INFO
 }];
 
@@ -60,7 +59,7 @@ const SUBCOMMANDS: &[Spec] = &[
         since: "7.0.0",
         summary: "Lists the names of commands.",
         complexity: "O(N) in the number of commands",
-        work: Work::Connection(|_, view, arguments| ran(list(view, arguments))),
+        work: Work::Connection(|_, _, arguments| ran(list(arguments))),
         ..INFO
     },
     Spec {
@@ -97,14 +96,14 @@ fn too_many(names: &[Bytes]) -> Option<Reply> {
     (names.len() > MAX_NAMES).then(|| Reply::error(format!("ERR at most {MAX_NAMES} command names are allowed")))
 }
 
-fn infos(_: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
+fn infos(_: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> CommandOutcome {
     if let Some(refusal) = too_many(&arguments[2..]) {
         return refusal.into();
     }
     let descriptions = if arguments.len() == 2 {
-        TABLE.iter().map(|spec| info(spec, view)).collect()
+        TABLE.iter().map(|spec| info(spec)).collect()
     } else {
-        arguments[2..].iter().map(|name| find(name).map_or(Reply::Null, |spec| info(spec, view))).collect()
+        arguments[2..].iter().map(|name| find(name).map_or(Reply::Null, info)).collect()
     };
     Reply::Array(descriptions).into()
 }
@@ -118,11 +117,10 @@ fn find(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// The ten elements of `COMMAND INFO`.
-fn info(spec: &Spec, view: &View) -> Reply {
-    let spec = with_categories_of(spec, view.compatibility());
+fn info(spec: &Spec) -> Reply {
     let KeyPlaces { first, last, step } = spec.keys;
     let flags = spec.flags.names().chain(movable_keys(spec).map(|_| "movablekeys"));
-    let subcommands: Vec<Reply> = spec.subcommands.iter().map(|subcommand| info(subcommand, view)).collect();
+    let subcommands: Vec<Reply> = spec.subcommands.iter().map(info).collect();
     Reply::Array(vec![
         Reply::text(spec.name),
         Reply::Integer(spec.arity.into()),
@@ -172,10 +170,9 @@ fn docs(spec: &Spec) -> Reply {
     Reply::Map(fields)
 }
 
-fn list(view: &View, arguments: &[Bytes]) -> Result<Reply, Reply> {
+fn list(arguments: &[Bytes]) -> Result<Reply, Reply> {
     let names = |wanted: &dyn Fn(&Spec) -> bool| {
         let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
-        let all = all.map(|spec| with_categories_of(spec, view.compatibility()));
         Reply::Array(all.filter(|spec| wanted(spec)).map(|spec| Reply::text(spec.name)).collect())
     };
     match &arguments[2..] {

@@ -13,7 +13,7 @@ fn queue() -> RangeId {
 }
 
 fn spanning() -> RangeId {
-    Address::Coordinator(Database::ZERO).to_released()
+    Address::Coordinator(Database::ZERO).id()
 }
 
 fn table(state: RuleState) -> GroupTable {
@@ -41,7 +41,7 @@ fn requests(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<RangeRequest>
 }
 
 fn targets(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<RangeId> {
-    requests(state, text, reach).iter().map(|request| request.to.to_released()).collect()
+    requests(state, text, reach).iter().map(|request| request.to.id()).collect()
 }
 
 fn merged(text: &str, replies: Vec<Reply>) -> Reply {
@@ -94,7 +94,7 @@ fn while_keys_move_keys_scans_the_sources_first_and_returns_each_key_once() {
     let mut rounds = Vec::new();
     let mut step = walk.begin(0);
     while let Step::Send(requests) = step {
-        rounds.push(requests.iter().map(|request| request.to.to_released()).collect::<Vec<_>>());
+        rounds.push(requests.iter().map(|request| request.to.id()).collect::<Vec<_>>());
         step = walk.advance(vec![page.clone(); requests.len()]);
     }
     assert!(matches!(step, Step::Reply(Reply::Array(keys)) if keys == [Reply::text("q:a")]));
@@ -174,12 +174,4 @@ fn a_script_without_keys_goes_to_the_group_that_an_argument_names() {
     assert_eq!(targets(RuleState::Settled, "EVAL return 0 7 q:a", Reach::Mesh), [queue()]);
     assert_eq!(targets(RuleState::Settled, "EVAL q:a 0 7", Reach::Mesh), [RangeId(0)]);
     assert_eq!(targets(RuleState::Settled, "EVAL return 1 b q:a", Reach::Mesh), [range_of("b")]);
-}
-
-#[test]
-fn only_a_tool_that_knows_of_groups_may_follow_a_range() {
-    assert_eq!(targets(RuleState::Settled, "MESH FOLLOW any:3", Reach::Mesh), [RangeId(3)]);
-    for text in ["MESH FOLLOW range:3", "MESH FOLLOW 0"] {
-        assert!(plan_with(RuleState::Settled, text, Reach::Mesh).is_err(), "{text}");
-    }
 }

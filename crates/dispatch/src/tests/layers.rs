@@ -20,7 +20,7 @@ const LAYERS: &[&str] = &[
     "configuration", "diagnostics", "keyspace_census", "memory_doctor", "usage", "mesh", "scripting", "streams", "transaction",
     "key_filter", "wait", "about", "json", "search",
     // The table, and its readers.
-    "table", "acl", "sentinel", "statistics", "deprecated",
+    "table", "acl", "sentinel", "statistics",
 ];
 
 fn files(path: &Path) -> Vec<PathBuf> {
@@ -47,8 +47,6 @@ fn first_segments(path: &str) -> Vec<&str> {
 /// The names that a module `depth` levels below the crate root takes from the root.
 fn imports(source: &str, depth: usize) -> Vec<String> {
     let lines = source.lines().take_while(|line| *line != "mod tests {");
-    // A re-export of former names is not a dependency.
-    let lines = lines.filter(|line| !line.starts_with("pub use crate::deprecated::"));
     let code: String = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
     let relative = "super::".repeat(depth);
     let paths = code.split("crate::").skip(1).chain(code.split(relative.as_str()).skip(1));

@@ -1,6 +1,6 @@
 //! Tests what the connection commands report in a mesh with memory rules.
 
-use keyval_control::memory_rules::{MemoryRule, Scope};
+use keyval_dictionary::memory_rules::{MemoryRule, Scope};
 use keyval_types::{Database, Eviction};
 
 use super::*;

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use keyval_engine::commands::transaction::exec_request;
 use keyval_engine::commands::{Args, Call, arg_list, cross_range};
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Address, RangeId};
 
 use super::queue::{Queue, is_local, may_wait, selection};
@@ -41,12 +42,12 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
             remote.push(arguments);
         }
     }
-    let range = to.to_released();
+    let range = to.id();
     if spans {
         let watched = watches.take();
         let keys =
             watched.iter().flat_map(|(range, keys)| keys.iter().map(|(key, token)| (*range, key.clone(), *token)));
-        let request = Request { range, words: cross_range::exec_request(keys.collect(), remote), write, session: 0 };
+        let request = RangeRequest::command(to, cross_range::exec_request(keys.collect(), remote), write);
         // A shard's head may take it in place of a coordinator, and then the pipeline can go on behind it.
         if routing.dictionary.is_some() && local.0.is_empty() && watched.is_empty() {
             return Ok(Step::Forward(request));
@@ -57,7 +58,7 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
     if remote.is_empty() && watched.is_empty() {
         return Ok(Step::Resume(Reply::Array(Vec::new()), Continuation(Rest::Exec(local, Vec::new()))));
     }
-    let request = Request { range, words: exec_request(routing_key, watched, remote), write, session: 0 };
+    let request = RangeRequest::command(to, exec_request(routing_key, watched, remote), write);
     Ok(if local.0.is_empty() {
         Step::Forward(request)
     } else {

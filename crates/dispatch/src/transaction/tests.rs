@@ -28,7 +28,7 @@ fn watch(transaction: &mut Transaction, routing: &Routing<'_>, keys: &str, from_
     transaction.resume(continuation, from_head, |_, _| unreachable!("WATCH runs no command"))
 }
 
-fn text(request: &Request) -> String {
+fn text(request: &RangeRequest) -> String {
     request.words.iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>().join(" ")
 }
 
@@ -43,7 +43,7 @@ fn exec_is_one_request_that_is_a_write_only_if_a_command_is() {
         let step = send(&mut Transaction::default(), &SHARDED, &format!("MULTI; {commands}; EXEC"));
         let Step::Forward(request) = step else { panic!("{step:?}") };
         assert_eq!((text(&request), request.write), (format!("EXEC a 0 {words}"), write));
-        assert_eq!(request.range, SHARDED.layout.map.range_of(b"a"));
+        assert_eq!(request.to.id(), SHARDED.layout.map.range_of(b"a"));
     }
 }
 
@@ -62,13 +62,13 @@ fn a_refused_command_aborts_the_transaction() {
 fn only_a_transaction_that_spans_ranges_or_databases_goes_to_the_coordinator() {
     let range =
         |commands: &str| match send(&mut Transaction::default(), &COORDINATED, &format!("MULTI; {commands}; EXEC")) {
-            Step::Forward(request) | Step::Await(request, _) => request.range,
+            Step::Forward(request) | Step::Await(request, _) => request.to.id(),
             step => panic!("{step:?}"),
         };
     for commands in
         ["SET a 1; SET b 2", "MSET a 1 b 2", "DBSIZE", "KEYS *", "SELECT 1; GET a", "MOVE a 1", "SORT a BY w*"]
     {
-        assert_eq!(range(commands), Address::Coordinator(Database::ZERO).to_released(), "{commands}");
+        assert_eq!(range(commands), Address::Coordinator(Database::ZERO).id(), "{commands}");
     }
     for commands in ["SET a 1; SET {a}b 2", "SELECT 0; GET a", "PUBLISH b m; GET a", "SORT a BY {a}*"] {
         assert_eq!(range(commands), LAYOUT.map.range_of(b"a"), "{commands}");
@@ -182,8 +182,8 @@ fn a_relocated_watch_fails_its_exec_and_fetches_the_keys() {
     assert_eq!(transaction.resume(continuation, Rejection::Relocated.error(), |_, _| unreachable!()), Reply::ok());
     let [fetch] = &transaction.take_releases()[..] else { panic!("not one request") };
     assert_eq!(
-        (fetch.range, text(fetch).as_str()),
-        (Address::Coordinator(Database::ZERO).to_released(), "EXEC  0 2 EXISTS a")
+        (fetch.to.id(), text(fetch).as_str()),
+        (Address::Coordinator(Database::ZERO).id(), "EXEC  0 2 EXISTS a")
     );
     assert!(fetch.write);
     assert!(matches!(send(&mut transaction, &COORDINATED, "MULTI; SET a 1; EXEC"), Step::Reply(Reply::NullArray)));
@@ -207,10 +207,7 @@ fn flushall_goes_to_the_coordinator_from_every_database() {
     let pinned = Routing { redirects_from: None, ..PINNED };
     for routing in [COORDINATED, pinned] {
         let step = send(&mut Transaction::default(), &routing, "MULTI; FLUSHALL; EXEC");
-        assert!(
-            matches!(&step, Step::Await(request, _) if Address::from_released(request.range).range().is_none()),
-            "{step:?}"
-        );
+        assert!(matches!(&step, Step::Await(request, _) if request.to.range().is_none()), "{step:?}");
     }
     assert_error(send(&mut Transaction::default(), &PINNED, "MULTI; FLUSHALL"), "ERR Command 'flushall' not allowed");
 }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use keyval_engine::commands::cross_range::exec_request;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::{WatchToken, unwatch_request};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Address, Database, RangeId};
 
 use crate::errors;
@@ -28,7 +29,7 @@ pub(super) struct Watches {
     /// Whether a `WATCH` of a moving key has replied `OK` without watching it. `EXEC` must then fail, even if the key is watched again.
     was_relocated: bool,
     bytes: usize,
-    releases: Vec<Request>,
+    releases: Vec<RangeRequest>,
 }
 
 impl Watches {
@@ -109,11 +110,11 @@ impl Watches {
         self.add_releases(releases(watched));
     }
 
-    pub fn add_releases(&mut self, requests: Vec<Request>) {
+    pub fn add_releases(&mut self, requests: Vec<RangeRequest>) {
         self.releases.extend(requests);
     }
 
-    pub fn take_releases(&mut self) -> Vec<Request> {
+    pub fn take_releases(&mut self) -> Vec<RangeRequest> {
         std::mem::take(&mut self.releases)
     }
 }
@@ -126,14 +127,14 @@ fn too_many_keys() -> Reply {
 }
 
 /// A transaction that only uses keys of database 0, and so brings them to their destinations. Only a write does that.
-fn fetch(keys: &[Bytes]) -> Request {
+fn fetch(keys: &[Bytes]) -> RangeRequest {
     let exists = std::iter::once(Bytes::from_static(b"EXISTS")).chain(keys.iter().cloned()).collect();
     let words = exec_request(Vec::new(), vec![exists]);
-    Request { range: Address::Coordinator(Database::ZERO).to_released(), words, write: true, session: 0 }
+    RangeRequest::command(Address::Coordinator(Database::ZERO), words, true)
 }
 
 /// The requests that tell the heads of keys that are no longer watched.
-pub(super) fn releases(watched: BTreeMap<RangeId, Vec<(Bytes, WatchToken)>>) -> Vec<Request> {
-    let request = |(range, watched)| Request { range, words: unwatch_request(watched), write: false, session: 0 };
+pub(super) fn releases(watched: BTreeMap<RangeId, Vec<(Bytes, WatchToken)>>) -> Vec<RangeRequest> {
+    let request = |(range, watched)| RangeRequest::command(range, unwatch_request(watched), false);
     watched.into_iter().map(request).collect()
 }

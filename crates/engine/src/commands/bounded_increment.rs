@@ -1,6 +1,6 @@
 //! `INCREX`: increments a number within bounds and sets its expiry, as a rate limiter does.
 
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 use rustc_apfloat::Float;
 
 use super::args::integer;
@@ -244,6 +244,6 @@ pub(super) const COMMANDS: &[DataCommand] = &[DataCommand {
     key_flags: &["RW", "access", "update"],
     since: "8.8.0",
     summary: "Increments a number within optional bounds, optionally sets its expiry, and returns it with the applied increment.",
-    work: DataWork::new(Route::Keys, increx).with_level(FeatureLevel::REDIS_8),
+    work: DataWork::new(Route::Keys, increx),
     ..STRING
 }];

@@ -64,7 +64,6 @@ impl<'a> Call<'a> {
     }
 
     /// Like [`Call::routing_key_in`], also for a call that blocks if it finds nothing.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn attempt_key_in(self, locator: Locator<'_>) -> Option<&'a [u8]> {
         let first = self.first_key().filter(|_| self.args.len() <= self.command.work.max_arguments)?;
@@ -76,7 +75,6 @@ impl<'a> Call<'a> {
     }
 
     /// Whether a call that has a routing key may use other ranges than that key's.
-    #[doc(hidden)]
     #[inline]
     pub fn may_leave_range(self, locator: Locator<'_>) -> bool {
         let has_one_key = self.command.keys == KeyPlaces::ONE && self.command.work.movable_keys.is_none();

@@ -67,10 +67,6 @@ fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
     let ttl: u64 = in_range(args, 2, "ERR Invalid TTL value, must be >= 0")?;
     let value = rdb::decode_payload(args[3], MAX_RESTORED_BYTES)
         .map_err(|error| CommandError::other(format!("ERR {error}")))?;
-    let level = value.kind().descriptor().level;
-    if txn.level() < level {
-        return Err(CommandError::other(format!("ERR the type {} needs feature level {level}", value.type_name())));
-    }
     let unit = if options.is_absolute { Unit::PXAT } else { Unit::PX };
     let expires_ms = (ttl > 0).then(|| unit.positive(ttl as i64, txn.wall_ms(), "restore")).transpose()?;
     let is_live = expires_ms.is_none_or(|expiry| expiry > txn.wall_ms());

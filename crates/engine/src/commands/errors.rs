@@ -25,21 +25,6 @@ pub fn unknown_command(words: &[Bytes]) -> Reply {
     Reply::error(format!("ERR unknown command '{name}', with args beginning with: {arguments}"))
 }
 
-/// What release 0.1.0 replied to `MULTI`.
-pub fn no_transactions() -> Reply {
-    Reply::error(
-        "ERR transactions are not supported; send the commands without MULTI (in redis-py: pipeline(transaction=False))",
-    )
-}
-
-/// What release 0.1.0 replied to a command after `MULTI`, or to `EXEC`.
-pub fn of_a_transaction(is_end: bool) -> Reply {
-    Reply::error(match is_end {
-        true => "EXECABORT Transaction discarded: transactions are not supported",
-        false => "ERR not executed: the command is part of a transaction, and MULTI/EXEC is not supported",
-    })
-}
-
 /// The command cannot be queued after `MULTI`.
 pub fn not_in_transaction(name: &str) -> Reply {
     Reply::error(format!("ERR Command '{name}' not allowed inside a transaction"))
@@ -75,11 +60,6 @@ pub fn not_an_integer() -> Reply {
 /// An expiry that is not positive or overflows.
 pub fn invalid_expire(name: &str) -> Reply {
     Reply::error(format!("ERR invalid expire time in '{name}' command"))
-}
-
-/// The values of a reply would exceed `limit` bytes.
-pub fn too_much(limit: usize) -> Reply {
-    CommandError::ReplyTooLong(limit).into()
 }
 
 /// The client has not authenticated.

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_types::{FeatureLevel, Now};
+use keyval_types::Now;
 
 use super::{Executed, execute};
 use crate::keyspace::Keyspace;
-use crate::keyspace::readers::{level_of, unpack_changes};
+use crate::keyspace::readers::unpack_changes;
 
 /// Numbers of elements for a packed collection and for a large one.
 const SIZES: [usize; 2] = [10, 2_000];
@@ -330,13 +330,13 @@ fn a_small_hash_stays_packed_when_its_fields_expire() {
 }
 
 #[test]
-fn an_older_reader_gets_a_packed_hash_with_expiries_as_a_large_one() {
+fn a_reader_of_flushed_keys_gets_a_packed_hash_with_expiries_as_a_large_one() {
     let mut store = Store::with_elements(3);
     let mut copy = Keyspace::new();
     store.keyspace.for_each_record(|record| copy.apply(record));
     for line in ["HEXPIRE h 100 FIELDS 2 e0 e1", "HDEL h e1", "COPY h other", "HSET h e1 1", "HDEL h e1", "DEL other"] {
-        for change in unpack_changes(store.execute(line).changes, FeatureLevel(11)) {
-            assert!(level_of((&change).into()) <= FeatureLevel(11), "{line}");
+        for change in unpack_changes(store.execute(line).changes) {
+            assert!(!keyval_messages::collections::needs_level_12((&change).into()), "{line}");
             copy.apply(&change);
         }
         assert_eq!(copy.digest(), store.keyspace.digest(), "{line}");

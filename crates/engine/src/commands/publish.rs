@@ -1,7 +1,5 @@
 //! `PUBLISH` and `SPUBLISH` inside a transaction or script. Elsewhere the session hands them to its node's broker.
 
-use keyval_types::FeatureLevel;
-
 use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn};
 
 /// Knows the subscribers of the mesh.
@@ -24,7 +22,7 @@ const PUBLISH: DataCommand = DataCommand {
     name: "publish",
     arity: 3,
     flags: Flags::MAY_WRITE.and(Flags::PUBSUB).and(Flags::FAST),
-    work: DataWork::typed(publish::<false>).with_level(FeatureLevel::TRANSACTIONS).signalling(),
+    work: DataWork::typed(publish::<false>).signalling(),
     ..DataCommand::DEFAULTS
 };
 

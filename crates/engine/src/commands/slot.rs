@@ -1,6 +1,6 @@
 //! Commands on the keys of one slot.
 
-use keyval_types::{FeatureLevel, SLOTS, Slot};
+use keyval_types::{SLOTS, Slot};
 
 use super::nested_only::live_entries;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route, Txn};
@@ -58,7 +58,7 @@ pub(super) const SUBCOMMANDS: &[DataCommand] = &[
         arity: 4,
         tips: &["nondeterministic_output"],
         summary: "Returns some of the keys in a hash slot.",
-        work: DataWork::new(Route::Slot, get_keys).with_level(FeatureLevel::TRANSACTIONS),
+        work: DataWork::new(Route::Slot, get_keys),
         ..COUNT_KEYS
     },
 ];

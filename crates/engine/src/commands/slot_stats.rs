@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use keyval_messages::client::Reply;
-use keyval_types::{FeatureLevel, SLOTS, Slot};
+use keyval_types::{SLOTS, Slot};
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, ReplyWriter, Route, Txn};
 use keyval_resp as resp;
@@ -127,6 +127,6 @@ pub(super) const SUBCOMMANDS: &[DataCommand] = &[DataCommand {
     since: "8.0.0",
     summary: "Returns the number of keys in each slot of a span, or in the fullest or emptiest slots.",
     complexity: "O(N) in the number of keys of the slots' ranges",
-    work: DataWork::new(Route::Every(Join::Each), count_by_slot).with_level(FeatureLevel::TRANSACTIONS),
+    work: DataWork::new(Route::Every(Join::Each), count_by_slot),
     ..DataCommand::DEFAULTS
 }];

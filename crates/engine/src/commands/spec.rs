@@ -137,7 +137,6 @@ impl Flags {
     /// Runs a script, which may change keys, or publishes. `COMMAND INFO` does not report it.
     pub const MAY_WRITE: Self = Self(1 << 26);
     /// Is in no ACL category besides those that it lists, like the command of a Redis module. `COMMAND INFO` does not report it.
-    #[doc(hidden)]
     pub const LISTED_CATEGORIES: Self = Self(1 << 30);
     /// Belongs to pub/sub.
     pub const PUBSUB: Self = Self(1 << 29);
@@ -180,7 +179,6 @@ impl Flags {
 
 impl<W> CommandSpec<W> {
     /// An entry with default values, for struct update syntax.
-    #[doc(hidden)]
     pub const fn new(work: W) -> Self {
         Self {
             name: "",
@@ -202,7 +200,6 @@ impl<W> CommandSpec<W> {
     }
 
     /// The same entry for a table with another kind of work. Subcommands are not carried over.
-    #[doc(hidden)]
     pub const fn with_work<V>(&self, work: V) -> CommandSpec<V> {
         let Self { name, arity, flags, keys, key_flags, categories, tips, group, since, summary, .. } = *self;
         let (complexity, deprecated) = (self.complexity, self.deprecated);

@@ -2,7 +2,6 @@
 
 use std::hash::Hasher;
 
-use keyval_types::FeatureLevel;
 use twox_hash::XxHash3_64;
 
 use super::strings::{READ, STRING};
@@ -111,7 +110,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         since: "8.4.0",
         summary: "Deletes a key, optionally only if its value or its digest equals or differs from the given one.",
         complexity: "O(N) in the length of the string, with a condition",
-        work: DataWork::new(Route::Keys, delex).with_level(FeatureLevel::REDIS_8).signalling(),
+        work: DataWork::new(Route::Keys, delex).signalling(),
         ..STRING
     },
     DataCommand {
@@ -122,7 +121,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         since: "8.4.0",
         summary: "Returns the XXH3 hash of a string, for the conditions of SET and DELEX.",
         complexity: "O(N) in the length of the string",
-        work: DataWork::new(Route::Keys, digest).with_level(FeatureLevel::REDIS_8),
+        work: DataWork::new(Route::Keys, digest),
         ..STRING
     },
 ];

@@ -98,6 +98,8 @@ pub struct DataWork {
     pub max_arguments: usize,
     /// The command is refused until the mesh has committed this level.
     pub level: FeatureLevel,
+    /// Whether it is a command of strings or of keys, which `replication.mode = "command"` replays.
+    pub is_replayable: bool,
     /// Where it has keys besides those at fixed positions.
     pub movable_keys: Option<MovableKeys>,
     /// The handler runs other commands with [`Txn::call`], which may access any key of the range.
@@ -126,7 +128,8 @@ impl DataWork {
             route,
             handler,
             max_arguments,
-            level: FeatureLevel::BASE,
+            level: FeatureLevel::OLDEST_LIVE,
+            is_replayable: true,
             movable_keys: None,
             is_compound: false,
             reaches_further: false,
@@ -134,9 +137,9 @@ impl DataWork {
         }
     }
 
-    /// A handler for keys of one slot that needs [`FeatureLevel::DATA_TYPES`] and takes any number of arguments.
+    /// A handler for keys of one slot and any type, which takes any number of arguments.
     pub const fn typed(handler: Handler) -> Self {
-        Self { max_arguments: usize::MAX, level: FeatureLevel::DATA_TYPES, ..Self::new(Route::Keys, handler) }
+        Self { max_arguments: usize::MAX, is_replayable: false, ..Self::new(Route::Keys, handler) }
     }
 
     /// The same for a command with keys whose positions depend on its arguments.

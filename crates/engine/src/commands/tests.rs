@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_types::{FeatureLevel, Now};
+use keyval_types::Now;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -192,12 +192,8 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
         assert_eq!(resolve(Args(&arg_list(&arguments))).map(|found| found.name), Some(command.name));
         let reply = execute(&mut Keyspace::new(), at(0), &arguments).reply;
         // Many commands of the data types need a keyword or an existing key. A missing handler panics either way.
-        let needs_stored_script = matches!(command.name, "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro");
-        let needs_coordinator = command.work.level == FeatureLevel::CROSS_RANGE;
-        let may_refuse = command.work.level == FeatureLevel::DATA_TYPES || needs_stored_script || needs_coordinator;
-        let may_refuse = may_refuse || matches!(command.group, "json" | "stream");
-        let needs_filter = matches!(command.name, "bf.info" | "bf.scandump" | "bf.loadchunk");
-        assert!(may_refuse || needs_filter || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
+        let may_refuse = !command.work.is_replayable || command.work.reaches_further || command.group == "stream";
+        assert!(may_refuse || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
     }
 }
 

@@ -15,7 +15,7 @@ use std::fmt;
 use bytes::Bytes;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::response::Rejection;
-use keyval_types::{Database, Epoch, FeatureLevel};
+use keyval_types::{Database, Epoch};
 use smallvec::SmallVec;
 
 use super::{Args, Call, CommandError, DataCommand, DataWork, ReplyWriter, Txn, errors};
@@ -113,12 +113,8 @@ impl<'a> Watched<'a> {
     }
 }
 
-static EXEC: DataCommand = DataCommand {
-    name: "exec",
-    arity: -3,
-    work: DataWork::typed(exec).with_level(FeatureLevel::TRANSACTIONS).compound(),
-    ..DataCommand::DEFAULTS
-};
+static EXEC: DataCommand =
+    DataCommand { name: "exec", arity: -3, work: DataWork::typed(exec).compound(), ..DataCommand::DEFAULTS };
 
 /// The call that a session's `EXEC` request makes. The head checks the watched keys before it runs the call.
 pub fn exec_call(args: Args<'_>) -> Option<Call<'_>> {
@@ -126,7 +122,6 @@ pub fn exec_call(args: Args<'_>) -> Option<Call<'_>> {
 }
 
 /// The routing key of an [`exec_call`]. None for any other call.
-#[doc(hidden)]
 #[inline]
 pub fn exec_routing_key(call: Call<'_>) -> Option<&[u8]> {
     match call.args.0 {

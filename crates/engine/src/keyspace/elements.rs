@@ -87,7 +87,6 @@ impl Keyspace {
     }
 
     /// Records that the keyspace reflects this write, which dates the large collections that have got their keys since the last call.
-    #[doc(hidden)]
     #[inline]
     pub fn note_write(&mut self, sequence: Sequence) {
         self.large.note_write(sequence.0);
@@ -150,7 +149,6 @@ impl Keyspace {
     }
 
     /// How many fields the changes of [`Keyspace::expire_fields`] delete. They must not be applied yet.
-    #[doc(hidden)]
     pub fn count_expired_fields(&self, changes: &[Change], wall_ms: u64) -> usize {
         let of_hash = |changes: &[Change]| match changes {
             [whole] => {

@@ -62,7 +62,6 @@ impl<'a> Entry<'a> {
     }
 
     /// The length of [`Entry::data`], which is known without decompressing.
-    #[doc(hidden)]
     #[inline]
     pub fn data_len(&self) -> usize {
         let stored = self.raw_value.slice();

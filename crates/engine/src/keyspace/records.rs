@@ -76,13 +76,11 @@ impl Keyspace {
     }
 
     /// The change that gives a key's record its current state: a put, or else a deletion.
-    #[doc(hidden)]
     pub fn key_record<'a>(&'a self, key: &'a [u8]) -> ChangeRef<'a> {
         self.peek(key).map_or(ChangeRef::Delete(key), |entry| entry.as_change())
     }
 
     /// Like [`Keyspace::key_record`], for an element key.
-    #[doc(hidden)]
     pub fn element_record<'a>(&'a self, key: &'a [u8]) -> ChangeRef<'a> {
         match self.element(key) {
             Some(element) => ChangeRef::PutElement(key, element.value, element.expires_ms),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
 use super::{CURSOR_BITS, CURSOR_SHIFT, Collection, Entry, Keyspace, Location, order, prefetch};
-use keyval_messages::chain::{ChangeRef, DataRef, IntervalDigest, Value};
+use keyval_messages::chain::{DataRef, IntervalDigest, Value};
 
 /// The result of one `SCAN` step: some entries, and the cursor at which to continue.
 #[derive(Clone, Debug, PartialEq)]
@@ -178,13 +178,6 @@ impl Keyspace {
         let entry = self.entry(location);
         let elements = self.large_collection(entry).map_or(0, Collection::memory);
         Sample { entry, idle, frequency, bytes: page.memory_of(location.slot) + elements }
-    }
-
-    /// For each key, the change that sets it. [`Keyspace::for_each_record`] also covers the elements of large collections.
-    pub fn as_changes(&self) -> impl Iterator<Item = ChangeRef<'_>> {
-        let pages = self.branches.iter().flat_map(|branch| &branch.pages).inspect(|page| page.prefetch_all());
-        let entries = pages.flat_map(|page| (0..page.count()).map(|slot| page.entry(slot, &self.compressed)));
-        entries.map(|entry| entry.as_change())
     }
 
     /// All keys, including those that have expired and are not deleted yet.

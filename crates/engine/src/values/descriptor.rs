@@ -1,6 +1,6 @@
 //! The facts about a data type.
 
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 use serde::Serialize;
 
 use crate::rdb::ModuleId;
@@ -10,8 +10,6 @@ use crate::rdb::ModuleId;
 pub struct Descriptor {
     /// What `TYPE` replies, `SCAN` filters by and exports record. Digests include it.
     pub name: &'static str,
-    /// The level from which every node knows the type. `RESTORE` refuses it until then.
-    pub level: FeatureLevel,
     /// How the keyspace orders its elements. This is part of the stored format.
     pub order: Order,
     /// Whether a key stays when it has no element left.

@@ -31,11 +31,9 @@ macro_rules! register {
 
         impl Kind {
             /// Every data type, in the order of registration.
-            #[doc(hidden)]
             pub const LISTED: [Self; COUNT] = [$(Self::$name),+];
 
             /// The facts about this type.
-            #[doc(hidden)]
             #[inline]
             pub const fn descriptor(self) -> &'static Descriptor {
                 match self {
@@ -137,7 +135,6 @@ impl Kind {
     }
 
     /// The type with exactly this name.
-    #[doc(hidden)]
     pub fn named(name: &str) -> Option<Self> {
         Self::LISTED.into_iter().find(|kind| kind.name() == name)
     }

@@ -63,7 +63,7 @@ impl Serialize for Blob {
         }
         match str::from_utf8(self) {
             Ok(text) => serializer.serialize_str(text),
-            Err(_) => Hex { hex: hexadecimal(self) }.serialize(serializer),
+            Err(_) => Hex { hex: hex::encode(self) }.serialize(serializer),
         }
     }
 }
@@ -122,19 +122,9 @@ pub fn parse_bytes(json: &RawValue) -> Result<Bytes, String> {
     }
 }
 
-fn hexadecimal(bytes: &[u8]) -> String {
-    let digit = |digit: u8| char::from(b"0123456789abcdef"[usize::from(digit)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 0xf)]).collect()
-}
-
 /// Parses pairs of hexadecimal digits.
 pub fn parse_hex(hex: &str) -> Option<Bytes> {
-    let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-    let byte = |pair: &[u8]| match pair {
-        [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
-        _ => None,
-    };
-    hex.as_bytes().chunks(2).map(byte).collect()
+    hex::decode(hex).ok().map(Bytes::from)
 }
 
 /// Parses `expires_ms`. Also accepts a quoted number or a float, which is how some JSON writers emit 64-bit integers.

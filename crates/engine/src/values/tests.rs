@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_types::{FeatureLevel, Now};
+use keyval_types::Now;
 
-use super::{Kind, StoredValue, Value};
-use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, execute};
+use super::{Kind, StoredValue};
+use crate::commands::execute;
 use crate::keyspace::Keyspace;
 use crate::rdb;
 
@@ -97,15 +97,4 @@ fn a_change_shows_in_the_digest() {
         let after = stored(&keyspace).to_value();
         assert_ne!(before.digest(b"k", None), after.digest(b"k", None), "{kind:?}");
     }
-}
-
-#[test]
-fn restore_refuses_a_type_that_some_node_lacks() {
-    let payload = rdb::encode_payload(&Value::List(vec!["v".into()]));
-    let arguments: [&[u8]; 4] = [b"RESTORE", b"k", b"0", &payload];
-    let (mut keyspace, mut log) = (Keyspace::default(), ChangeLog::default());
-    let mut txn = Txn::new(&mut keyspace, &mut log, Now::default());
-    txn.configure(Options { level: FeatureLevel::BASE, ..Options::default() });
-    let result = Call::new(Args(&arguments)).expect("a data command").run(&mut txn, &mut ReplyWriter::building());
-    assert_eq!(result.map_err(Reply::from).err(), Some(Reply::error("ERR the type list needs feature level 4")));
 }

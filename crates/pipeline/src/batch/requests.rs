@@ -132,6 +132,6 @@ impl Requests {
 
 #[inline]
 fn filter_position(to: Address) -> (usize, u64) {
-    let range = to.to_released();
+    let range = to.id();
     (usize::from(range.0 / 64 % 4), 1 << (range.0 % 64))
 }

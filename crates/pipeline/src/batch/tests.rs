@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::groups::group_range;

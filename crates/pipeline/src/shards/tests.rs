@@ -1,7 +1,7 @@
 //! Which requests go to a whole shard.
 
 use bytes::Bytes;
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_engine::commands::cross_range::watched_ranges;
 use keyval_engine::commands::transaction::{WatchToken, exec_request};
 use keyval_messages::client::CommandArgsVec;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::context::{Context, Environment};
-use keyval_control::heartbeat::{Lease, Leases};
+use keyval_dictionary::{Lease, Leases};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Chain, ReplicaState};
 use keyval_types::Instant;

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::ArchivedCopy;

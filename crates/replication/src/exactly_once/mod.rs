@@ -11,7 +11,7 @@ mod numbers;
 pub use keyval_messages::write_id::{Attempt, Sender, WriteId};
 pub use numbers::Numbers;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::client::Reply;
 
 /// Whether writes are numbered. On a mesh of one node, no other head can take over.

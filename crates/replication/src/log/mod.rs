@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChangeRef, ReplicatedCommand};
 use keyval_messages::writes::{Ending, Target, WriteRef, Writes};

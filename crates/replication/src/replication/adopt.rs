@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyval_control::dictionary::spans_take_over;
+use keyval_dictionary::spans_take_over;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain};
 use keyval_types::{Generation, Instant, NodeId};

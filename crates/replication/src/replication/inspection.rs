@@ -97,20 +97,14 @@ impl Replication {
     /// What distinguishes two states in the exhaustive model. Every field is named, so that the author of a new one must decide whether it
     /// does. `ahead` turns an instant into its distance from now.
     #[cfg(feature = "test-util")]
-    pub fn model_state<T: std::fmt::Debug>(
-        &self,
-        env: &Environment,
-        has_reply_log: bool,
-        ahead: impl Fn(Instant) -> T,
-    ) -> String {
-        // The model has no archive.
-        let Self { membership, log, authority, copy, downstream, upstream, replies, followers, archive: _ } = self;
+    pub fn model_state<T: std::fmt::Debug>(&self, env: &Environment, ahead: impl Fn(Instant) -> T) -> String {
+        // The model has no archive and no numbered writes.
+        let Self { membership, log, authority, copy, downstream, upstream, replies: _, followers, archive: _ } = self;
         format!(
-            "{}{}{}{copy:?}{downstream:?}{upstream:?}{followers:?}{:?}",
-            membership.model_state(has_reply_log),
+            "{}{}{}{copy:?}{downstream:?}{upstream:?}{followers:?}",
+            membership.model_state(),
             log.model_state(),
             authority.model_state(membership, env, ahead),
-            has_reply_log.then_some(replies),
         )
     }
 }

@@ -19,7 +19,7 @@ mod write;
 use std::fmt;
 use std::sync::Arc;
 
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, Instant, RangeId, Sequence, ShardId, Stamp};
 

@@ -53,9 +53,7 @@ impl Replication {
         self.log.note_groups_version(writes.groups_version());
         let is_complete = self.apply_forwarded(dataset, previous, &writes, ctx);
         let in_flight = self.log.in_flight(&self.membership);
-        if self.replies.on_forward(previous.sequence, &writes, in_flight, &mut ctx.resources_mut().replies) {
-            self.reply_from_tail(previous, &writes, ctx);
-        }
+        self.replies.on_forward(previous.sequence, &writes, in_flight, &mut ctx.resources_mut().replies);
         if !is_complete || sites::fires(Site::HelloAgain) {
             self.send_hello(ctx);
         }

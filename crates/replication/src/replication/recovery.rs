@@ -1,7 +1,7 @@
 //! The copies from which a shard restarts after losing all replicas: those from an archive, and a
 //! joiner's old copy. This is how they are installed, offered to the commander, and dropped.
 
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::ownership::Chain;

@@ -18,7 +18,7 @@
 //! An inexact copy never catches up from a backlog. In a recovery it ranks below every exact one,
 //! unless an unfinished full copy has only made some of its ranges newer.
 
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::ownership::Chain;

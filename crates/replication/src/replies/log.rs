@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
-use keyval_messages::replies::{ReplyEntry, StoredReply, entries, mark_for_tail};
+use keyval_messages::replies::{ReplyEntry, StoredReply, entries};
 use keyval_types::{Sequence, Stamp};
 
 use super::sender_of;
@@ -60,7 +60,7 @@ impl ReplyLog {
                 for (entry, _) in entries(&parent.text) {
                     let is_turn = (entry.sequence <= seal.sequence) == (sequence == base);
                     if is_turn && seen.insert((sender_of(&entry), entry.number)) {
-                        ReplyEntry { sequence, is_for_tail: false, ..entry }.put(&mut merged.text);
+                        ReplyEntry { sequence, ..entry }.put(&mut merged.text);
                         merged.last = sequence;
                     }
                 }
@@ -78,21 +78,12 @@ impl ReplyLog {
         self.text.len()
     }
 
-    /// Appends an entry, and returns its length.
+    /// Appends an entry.
     #[inline]
-    pub(super) fn push(&mut self, entry: &ReplyEntry<'_>, in_flight: InFlight, senders: &Senders) -> usize {
+    pub(super) fn push(&mut self, entry: &ReplyEntry<'_>, in_flight: InFlight, senders: &Senders) {
         self.make_room(entry.max_encoded_len(), in_flight, senders);
-        let start = self.text.len();
         entry.put(&mut self.text);
         self.last = entry.sequence;
-        self.text.len() - start
-    }
-
-    /// Marks the entry that was just pushed for the tail, if it belongs to this write and has a reply. Returns whether it did.
-    #[inline]
-    pub(super) fn mark_last(&mut self, length: usize, write: Sequence) -> bool {
-        let start = self.text.len() - length;
-        self.last == write && mark_for_tail(&mut self.text[start..])
     }
 
     /// The entry of a command.
@@ -121,8 +112,7 @@ impl ReplyLog {
     pub fn copy(&mut self, previous: Sequence, last: Sequence, buffer: &mut BytesMut) {
         for (&Sender { node, incarnation, source }, &number) in &self.floors {
             let (sequence, reply) = (Sequence(0), StoredReply::Floor);
-            ReplyEntry { sequence, node, incarnation, source, number, low_water: 0, reply, is_for_tail: false }
-                .put(buffer);
+            ReplyEntry { sequence, node, incarnation, source, number, low_water: 0, reply }.put(buffer);
         }
         let start = self.offset_after(previous, if self.cursor.0 <= previous { self.cursor.1 } else { 0 });
         let end = self.offset_after(last, start);
@@ -130,16 +120,8 @@ impl ReplyLog {
         buffer.extend_from_slice(&self.text[start..end]);
     }
 
-    /// Takes over what a predecessor has copied for the writes after `previous`, as far as those have been applied. Returns whether
-    /// any entry is for the tail.
-    pub(super) fn receive(
-        &mut self,
-        text: &[u8],
-        previous: Sequence,
-        in_flight: InFlight,
-        senders: &mut Senders,
-    ) -> bool {
-        let mut has_any_for_tail = false;
+    /// Takes over what a predecessor has copied for the writes after `previous`, as far as those have been applied.
+    pub(super) fn receive(&mut self, text: &[u8], previous: Sequence, in_flight: InFlight, senders: &mut Senders) {
         let (mut start, mut end, mut first, mut last) = (0, 0, previous.next(), Sequence(0));
         for (entry, length) in entries(text).take_while(|(entry, _)| entry.sequence <= in_flight.applied) {
             end += length;
@@ -149,7 +131,6 @@ impl ReplyLog {
             } else {
                 senders.raise_low_water(sender_of(&entry), entry.low_water);
                 (first, last) = (first.min(entry.sequence), entry.sequence);
-                has_any_for_tail |= entry.is_for_tail;
             }
         }
         // A former head may have entries for a write that it never made, and a joiner receives the whole log more than once.
@@ -162,7 +143,6 @@ impl ReplyLog {
             self.text.extend_from_slice(&text[start..end]);
             self.last = last;
         }
-        has_any_for_tail
     }
 
     /// Drops the entries and floors of the commands that will never run again (guard G29 in docs/internals/protocol.md).

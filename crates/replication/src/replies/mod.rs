@@ -13,10 +13,8 @@
 mod admission;
 mod budget;
 mod log;
+pub mod rejections;
 mod senders;
-mod tail;
-
-use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
@@ -24,18 +22,17 @@ use keyval_messages::replies::{ReplyEntry, StoredReply};
 use keyval_messages::response::Response;
 use keyval_messages::writes::Writes;
 use keyval_types::Sequence;
-use keyval_wire::{codec, legacy};
+use keyval_wire::codec;
 
 pub use admission::Verdict;
 use budget::Budget;
 pub use budget::MAX_REPLY_LOG_BYTES;
 pub(crate) use log::ReplyLog;
 use senders::Senders;
-pub use tail::{TailReply, is_tail_of_pair};
 
 use crate::exactly_once::{Sender, WriteId};
 use crate::log::InFlight;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// A larger reply is not kept.
 const MAX_REPLY_BYTES: usize = 1 << 20;
@@ -53,10 +50,6 @@ pub struct SharedReplies {
     budget: Budget,
     /// Holds a reply's CBOR while its entry is written.
     scratch: Vec<u8>,
-    /// The length of the entry that was recorded last, in any range.
-    last_entry_bytes: usize,
-    /// The replies that this store's tails have for this node's sessions, until the driver takes them.
-    pub from_tails: VecDeque<TailReply>,
 }
 
 impl SharedReplies {
@@ -124,7 +117,7 @@ impl ReplyLog {
         is_pop: impl Fn() -> bool,
         shared: &mut SharedReplies,
     ) {
-        let SharedReplies { senders, budget, scratch, last_entry_bytes, .. } = shared;
+        let SharedReplies { senders, budget, scratch } = shared;
         let Sender { node, incarnation, source } = id.sender;
         let WriteId { number, low_water, .. } = *id;
         let sequence = Sequence(in_flight.applied.0 + log_entries.max(1) as u64);
@@ -133,16 +126,15 @@ impl ReplyLog {
         let reply = match response {
             Response::Reply(reply) if !matches!(reply, Reply::Error(_)) => reply,
             _ => {
-                error = legacy::requests::encode_response(response.clone());
+                error = rejections::encode_response(response.clone());
                 &error
             }
         };
         let reply = stored_form(reply, is_pop, budget, scratch);
-        let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply, is_for_tail: false };
+        let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply };
         let before = self.bytes();
-        let length = self.push(&entry, in_flight, senders);
+        self.push(&entry, in_flight, senders);
         budget.resize(before, self.bytes());
-        *last_entry_bytes = length;
         if !scratch.is_empty() {
             scratch.clear();
             scratch.shrink_to(SCRATCH_BYTES);
@@ -150,16 +142,10 @@ impl ReplyLog {
     }
 
     /// Takes over the entries of an accepted `Forward`, once its writes have been applied as far as
-    /// possible. Returns whether any entry is for the tail.
+    /// possible.
     #[inline]
-    pub fn on_forward(
-        &mut self,
-        previous: Sequence,
-        writes: &Writes,
-        in_flight: InFlight,
-        shared: &mut SharedReplies,
-    ) -> bool {
-        shared.change(self, |log, senders| log.receive(writes.replies(), previous, in_flight, senders))
+    pub fn on_forward(&mut self, previous: Sequence, writes: &Writes, in_flight: InFlight, shared: &mut SharedReplies) {
+        shared.change(self, |log, senders| log.receive(writes.replies(), previous, in_flight, senders));
     }
 
     /// Empties the log, because the writes that it describes are gone, or belong to an earlier generation.
@@ -214,7 +200,7 @@ fn restore(stored: StoredReply<'_>) -> Option<Response> {
         StoredReply::Null => Reply::Null.into(),
         StoredReply::Integer(integer) => Reply::Integer(integer).into(),
         StoredReply::Bulk(bytes) => Reply::Bulk(Bytes::copy_from_slice(bytes)).into(),
-        StoredReply::Cbor(bytes) => legacy::requests::decode_response(codec::decode(bytes).ok()?),
+        StoredReply::Cbor(bytes) => rejections::decode_response(codec::decode(bytes).ok()?),
         StoredReply::TooLarge | StoredReply::Floor => return None,
     })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use keyval_types::{Incarnation, NodeId};
 
 use crate::exactly_once::{Attempt, Sender, WriteId};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Senders {

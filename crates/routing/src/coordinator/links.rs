@@ -27,8 +27,8 @@ use super::program::Stacks;
 use super::steps::Round;
 use super::sweep::TaskId;
 use crate::router::{Effect, Input};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::Evidence;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::Evidence;
 use keyval_engine::commands::tally::Lookups;
 
 /// The bit that is set in the tickets of the coordinator's own requests, to tell their replies from those for clients.

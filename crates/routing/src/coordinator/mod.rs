@@ -63,8 +63,8 @@ use crate::Machine;
 use crate::own_limits::OwnLimits;
 use crate::router::diversion::{CoordinatorWork, Run, RunId};
 use crate::router::{self, Effect, Input, LostPrepare, Router};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::{Evidence, GroupChange, MoveProgress};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{Evidence, GroupChange, MoveProgress};
 
 /// How many transactions without scripts run at a time. Each has a coroutine stack. Further ones are queued.
 const MAX_RUNNING: usize = 1024;
@@ -228,7 +228,6 @@ impl Coordinator {
     }
 
     /// Removes the hits and misses of the reads across shards.
-    #[doc(hidden)]
     #[inline]
     pub fn take_lookups(&mut self) -> keyval_engine::commands::tally::Lookups {
         std::mem::take(&mut self.links.lookups)

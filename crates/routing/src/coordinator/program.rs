@@ -22,8 +22,8 @@ use keyval_types::Now;
 use super::Coordinator;
 use super::links::shard_in;
 use crate::scripts::LongScripts;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::redis_version::RedisVersion;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::redis_version::RedisVersion;
 
 /// The coroutine stack size of a transaction without scripts. Only the pages that are used take memory.
 const STACK_BYTES: usize = 1 << 20;
@@ -69,7 +69,6 @@ impl Coordinator {
     }
 
     /// Gives this coordinator's scripts access to their node.
-    #[doc(hidden)]
     pub fn set_server(&mut self, server: Arc<dyn Server>) {
         self.links.stacks.server = Some(server);
     }

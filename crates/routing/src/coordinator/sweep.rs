@@ -24,7 +24,7 @@ use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_types::{Address, Database, Instant, RangeId};
 
-use keyval_control::groups::{GroupChange, MoveProgress};
+use keyval_dictionary::groups::{GroupChange, MoveProgress};
 
 #[cfg(test)]
 mod tests;

@@ -39,7 +39,7 @@ use super::links::{Answer, Links, Recipient};
 use super::pipeline::Origin;
 use super::program::{Job, Program, ProgramState, Suspension};
 use super::steps::{Round, Steps};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// A transaction that has lost its locks this often is no longer restarted at once, and runs out of patience.
 const MAX_RESTARTS: u32 = 100;

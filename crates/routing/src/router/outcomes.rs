@@ -7,7 +7,7 @@ use super::refusals::{self, ParkReason};
 use super::resending::is_head_lost;
 use super::state::{CommandId, Destination, Sent};
 use super::{Effect, Router};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::request::{NotApplied, Outcome, RangeRequest};

@@ -8,7 +8,7 @@ use super::refusals::{self, ParkReason};
 use super::state::{CommandId, LinkState};
 use super::{Action, Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
 use crate::coordinator::OWN_SESSION;
-use keyval_control::heartbeat::Adoption;
+use keyval_dictionary::Adoption;
 use keyval_messages::ownership::MemberState;
 use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Instant, NodeId, RangeId, Version};

@@ -4,7 +4,7 @@
 //! `UNCERTAIN`, so none retries on it.
 
 use super::{CommandId, Destination, Effect, Router};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;

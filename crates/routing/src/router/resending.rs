@@ -16,13 +16,13 @@ use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
-use keyval_types::{FeatureLevel, Generation, Incarnation, Instant, NodeId, RangeId};
+use keyval_types::{Generation, Incarnation, Instant, NodeId, RangeId};
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Entry};
 use super::{Effect, Router};
 use crate::coordinator::OWN_SESSION;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_replication::exactly_once::{self, Attempt, WriteId};
 
 /// Whether no reply should be expected from `head` any more: it is dead, or it is suspected and all of `ranges` have other heads.
@@ -116,12 +116,8 @@ impl Router {
         if numbering.has_id() {
             return true;
         }
-        let Some(dictionary) = self.dictionary().filter(|known| exactly_once::needs_numbers(known)) else {
-            return false;
-        };
-        // A head of an older level would run the recall of a prepare.
-        numbering.is_wanted
-            || is_prepare(self.request(command)) && dictionary.feature_level() >= FeatureLevel::RECALLED_PREPARES
+        self.dictionary().is_some_and(exactly_once::needs_numbers)
+            && (numbering.is_wanted || is_prepare(self.request(command)))
     }
 
     /// Whether a write in flight may be sent to a new head before the old one replies. A new head would not run a prepare, so

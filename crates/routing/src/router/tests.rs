@@ -9,8 +9,8 @@ mod resending;
 
 use super::*;
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_engine::commands::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;

@@ -6,6 +6,7 @@ mod info;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+pub use keyval_types::document::KeyType;
 
 pub(crate) use field::{Field, FieldType};
 pub use info::IndexStatistics;
@@ -22,16 +23,6 @@ const SKIP_INITIAL_SCAN: &str = "SKIPINITIALSCAN";
 /// The options without a value. In Redis, the first three rule out some queries, which keyval
 /// answers all the same, and the fourth allows more fields.
 const FLAGS: [&str; 6] = ["NOOFFSETS", "NOHL", "NOFIELDS", "MAXTEXTFIELDS", NO_FREQUENCIES, SKIP_INITIAL_SCAN];
-
-/// The type of the keys that an index covers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum KeyType {
-    /// `ON HASH`.
-    #[default]
-    Hash,
-    /// `ON JSON`.
-    Json,
-}
 
 const KEY_TYPES: &[(&str, KeyType)] = &[("HASH", KeyType::Hash), ("JSON", KeyType::Json)];
 

@@ -1,6 +1,7 @@
 //! Unix timestamps as dates in UTC.
 
-use chrono::{DateTime, Datelike, Month, NaiveDate};
+use jiff::tz::Offset;
+use jiff::{Timestamp, civil};
 
 use crate::arguments::parse;
 
@@ -13,6 +14,20 @@ const CYCLE_DAYS: i64 = 146_097;
 /// As in Redis, a longer formatted date is a missing value.
 const MAX_TEXT_BYTES: usize = 1023;
 
+const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
 const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
 pub(super) struct Date {
@@ -26,8 +41,8 @@ pub(super) struct Date {
     /// From 0.
     pub day_of_year: i64,
     second_of_day: i64,
-    /// The same day in the 400 years from 1970 on, because chrono's years end long before those of Redis.
-    in_first_cycle: NaiveDate,
+    /// The same day in the 400 years from 1970 on, because jiff's years end long before those of Redis.
+    in_first_cycle: civil::Date,
 }
 
 /// What a conversion of `strftime` prints.
@@ -43,13 +58,13 @@ impl Date {
     pub fn from_timestamp(timestamp: f64) -> Option<Self> {
         let seconds = (timestamp.abs() <= MAX_TIMESTAMP).then_some(timestamp as i64)?;
         let days = seconds.div_euclid(DAY);
-        let date = DateTime::from_timestamp(days.rem_euclid(CYCLE_DAYS) * DAY, 0)?.date_naive();
+        let date = Offset::UTC.to_datetime(Timestamp::from_second(days.rem_euclid(CYCLE_DAYS) * DAY).ok()?).date();
         Some(Self {
             days,
             year: i64::from(date.year()) + 400 * days.div_euclid(CYCLE_DAYS),
             month: date.month().into(),
             day: date.day().into(),
-            day_of_year: date.ordinal0().into(),
+            day_of_year: i64::from(date.day_of_year()) - 1,
             second_of_day: seconds.rem_euclid(DAY),
             in_first_cycle: date,
         })
@@ -61,10 +76,10 @@ impl Date {
 
     /// Sunday is 0.
     pub fn weekday(&self) -> i64 {
-        self.in_first_cycle.weekday().num_days_from_sunday().into()
+        self.in_first_cycle.weekday().to_sunday_zero_offset().into()
     }
 
-    /// The date as glibc's `strftime` prints it in the C locale, unless that is too long. chrono's own
+    /// The date as glibc's `strftime` prints it in the C locale, unless that is too long. jiff's own
     /// formats have neither widths nor the flag `^`, and fail on an unknown conversion.
     pub fn format(&self, mut format: &[u8]) -> Option<Vec<u8>> {
         let mut text = Vec::new();
@@ -112,11 +127,11 @@ impl Date {
         use Conversion::{Format, Number, Text};
         let two_digits = |number| Number(number, 2, b'0');
         let weekday = WEEKDAYS[self.weekday() as usize];
-        let month = Month::try_from(self.month as u8).ok()?.name();
+        let month = MONTHS[self.month as usize - 1];
         let hour = self.second_of_day / 3600;
         let clock_hour = (hour + 11) % 12 + 1;
         let since_monday = (self.weekday() + 6) % 7;
-        let week = self.in_first_cycle.iso_week();
+        let week = self.in_first_cycle.iso_week_date();
         let week_year = self.year + i64::from(week.year() - self.in_first_cycle.year());
         Some(match name {
             b'a' => Text(&weekday[..3]),

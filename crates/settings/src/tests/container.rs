@@ -2,21 +2,21 @@
 
 use super::{DEFAULTS, file, pairs};
 use crate::memory::{MIB, estimate_peak};
-use crate::{AllSettings, Buffers, Container, MIN_MEMORY, Sources, load_with_log_format};
+use crate::{Buffers, Container, MIN_MEMORY, Settings, Sources, load_with_log_format};
 
 /// The settings of a node with one worker, unless `flags` has another number.
-fn load_in(container: Option<Container>, text: &str, flags: &[(&str, &str)]) -> AllSettings {
+fn load_in(container: Option<Container>, text: &str, flags: &[(&str, &str)]) -> Settings {
     let file = file(text);
     let environment = Some(pairs(&[("KEYVAL__NODE__WORKERS", "1")]));
     let sources = Sources { file: Some(file.path().to_owned()), environment, flags: pairs(flags) };
     load_with_log_format(&sources, container, &mut Vec::new()).0.unwrap()
 }
 
-fn within(mebibytes: usize, flags: &[(&str, &str)]) -> AllSettings {
+fn within(mebibytes: usize, flags: &[(&str, &str)]) -> Settings {
     load_in(Some(Container::new((mebibytes * MIB) as u64, 1)), "", flags)
 }
 
-fn limits(settings: &AllSettings) -> [usize; 3] {
+fn limits(settings: &Settings) -> [usize; 3] {
     [settings.memory.max, settings.client.memory_limit, settings.scripts.memory_limit]
 }
 
@@ -32,7 +32,7 @@ fn derived_limits_fit_and_use_a_fair_part_of_the_container() {
         assert!((least_percent..=66).contains(&percent), "{percent} % of {mebibytes}");
     }
     assert_eq!(limits(&within(1 << 10, &[]))[1..], [128 * MIB, 64 * MIB]);
-    assert_eq!(limits(&within(64 << 10, &[]))[1..], limits(&AllSettings::default())[1..]);
+    assert_eq!(limits(&within(64 << 10, &[]))[1..], limits(&Settings::default())[1..]);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn auto_and_the_shipped_files_leave_the_limits_to_the_container() {
     let (text, auto) = ("[memory]\nmax = \"8GiB\"", [("memory.max", "Auto")]);
     assert_eq!(limits(&load_in(container(), text, &auto)), derived);
     let outside = load_in(None, text, &auto);
-    assert_eq!(limits(&outside), limits(&AllSettings::default()));
+    assert_eq!(limits(&outside), limits(&Settings::default()));
     assert_eq!((outside.derived_limits(), outside.memory_warning()), (None, None));
 }
 

@@ -1,4 +1,4 @@
-//! AllSettings as people type them and as Windows saves them give the same result as clean ones, or an error that names the cause.
+//! Settings as people type them and as Windows saves them give the same result as clean ones, or an error that names the cause.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn shown(key: &str, value: &str) -> String {
     settings.entries().into_iter().find(|(name, _)| *name == key).unwrap().1
 }
 
-fn load_bytes(bytes: &[u8]) -> Result<AllSettings, SettingsError> {
+fn load_bytes(bytes: &[u8]) -> Result<Settings, SettingsError> {
     let file = file("");
     std::fs::write(file.path(), bytes).unwrap();
     load_with_warnings(
@@ -16,7 +16,7 @@ fn load_bytes(bytes: &[u8]) -> Result<AllSettings, SettingsError> {
     )
 }
 
-fn from_environment(variables: &[(&str, &str)]) -> (AllSettings, Vec<String>) {
+fn from_environment(variables: &[(&str, &str)]) -> (Settings, Vec<String>) {
     let (sources, mut warnings) = (Sources { environment: Some(pairs(variables)), ..Sources::default() }, Vec::new());
     (load_with_warnings(&sources, &mut warnings).unwrap(), warnings)
 }
@@ -44,7 +44,7 @@ fn injected_variables_are_ignored_silently() {
         ("KEYVAL_TEST_COMPRESS_ALL", "1"),
         ("KEYVAL_CONFIG", "my.toml"),
     ];
-    assert_eq!(from_environment(&injected), (AllSettings::default(), Vec::new()));
+    assert_eq!(from_environment(&injected), (Settings::default(), Vec::new()));
 }
 
 #[test]
@@ -62,9 +62,9 @@ fn a_variable_without_effect_gets_a_warning() {
 #[test]
 fn carriage_returns_and_quotes_change_only_passwords_and_secrets() {
     for key in keys().iter().filter(|key| !key.secret || key.name == "archive.url") {
-        let default = (key.show)(&AllSettings::default());
+        let default = (key.show)(&Settings::default());
         for written in [format!("{default}\r"), format!("\"{default}\"\r")] {
-            assert_eq!(with(&[(key.name, &written)]), Ok(AllSettings::default()), "{}", key.name);
+            assert_eq!(with(&[(key.name, &written)]), Ok(Settings::default()), "{}", key.name);
         }
     }
     let (settings, warnings) = from_environment(&[("KEYVAL__CLIENT__PASSWORD", " \"a\"\r")]);

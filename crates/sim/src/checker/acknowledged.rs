@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Fact, ReplicaView};
 use crate::clock::Time;
-use keyval_control::dictionary::TAKE_OVER_JUMP;
+use keyval_dictionary::TAKE_OVER_JUMP;
 use keyval_messages::ownership::Chain;
-use keyval_store::store::Progress;
 use keyval_types::{Epoch, Generation, RangeId, Sequence};
 
 /// Checks that every serving replica has every acknowledged write.
@@ -58,17 +57,6 @@ impl Checker for Acknowledged {
 }
 
 impl Acknowledged {
-    /// Checks a reply from a tail (guard G33 in docs/internals/protocol.md), which vouches for every write that it has applied.
-    pub(crate) fn check_tail(
-        range: RangeId,
-        tail: Progress,
-        newest: &Chain,
-        copies: &[ReplicaView],
-    ) -> Result<(), String> {
-        let clean = BTreeMap::from([(range, (era(tail.epoch, tail.generation), tail.applied.sequence))]);
-        if newest.epoch < tail.epoch { Ok(()) } else { Self { clean }.check(range, newest, copies) }
-    }
-
     fn check(&self, range: RangeId, chain: &Chain, copies: &[ReplicaView]) -> Result<(), String> {
         let Some((known, clean)) = self.clean.get(&range).copied() else { return Ok(()) };
         if known != era(chain.epoch, chain.generation) || clean == Sequence(0) {
@@ -93,6 +81,7 @@ impl Acknowledged {
 
 #[cfg(test)]
 mod tests {
+    use keyval_store::store::Progress;
     use std::sync::Arc;
 
     use super::super::same_dictionary::tests::dictionary;

@@ -74,7 +74,7 @@ impl Checker for AuthorizedReplies {
 mod tests {
     use super::super::same_dictionary::tests::dictionary;
     use super::*;
-    use keyval_control::dictionary::Dictionary;
+    use keyval_dictionary::Dictionary;
     use keyval_types::Incarnation;
 
     fn view(node: u64, answers: &[u16]) -> View {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::{Chain, Replica};
 use keyval_types::Version;
 

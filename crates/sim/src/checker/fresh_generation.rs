@@ -80,7 +80,7 @@ mod tests {
 
     use super::super::same_dictionary::tests::dictionary;
     use super::*;
-    use keyval_control::dictionary::Dictionary;
+    use keyval_dictionary::Dictionary;
     use keyval_store::store::Progress;
     use keyval_types::{Incarnation, NodeId, Sequence};
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::{Cause, Chain, Replica};
 use keyval_types::{Incarnation, NodeId, RangeId};
 

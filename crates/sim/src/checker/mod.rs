@@ -65,17 +65,15 @@ pub use shares::{Balanced, find_imbalance};
 pub use window::ArchiveWindow;
 
 use super::clock::Time;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
-use keyval_control::history::History;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::history::History;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::election::{ElectionMessage, Recovered};
 use keyval_messages::ownership::Chain;
 use keyval_store::store::Progress;
 use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
-
-pub use crate::deprecated::checker::*;
 
 /// An event or state that the simulator reports to the checkers.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_control::dictionary::{Dictionary, spans_take_over};
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
+use keyval_dictionary::{Dictionary, spans_take_over};
 use keyval_types::{Incarnation, NodeId, Term};
 
 /// Checks that terms, versions and epochs never decrease on a node.

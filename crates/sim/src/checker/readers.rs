@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Fact, View};
 use crate::clock::Time;
-use keyval_control::dictionary::TAKE_OVER_JUMP;
+use keyval_dictionary::TAKE_OVER_JUMP;
 use keyval_store::store::Progress;
 use keyval_types::{Generation, RangeId, Sequence};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_types::{NodeId, Version};
 
 /// How many dictionary versions the checker remembers. A node that lags further behind is not compared with the others.
@@ -39,7 +39,7 @@ impl Checker for SameDictionary {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use keyval_control::election::Published;
+    use keyval_dictionary::Published;
     use keyval_messages::ownership::{Addresses, Command, MemberState, MeshSettings, NodeDescriptor, Role};
     use keyval_types::{Epoch, Incarnation, MeshId};
 

@@ -7,10 +7,10 @@ use twox_hash::XxHash3_64;
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_control::dictionary::TAKE_OVER_JUMP;
-use keyval_control::event_log::RecordedEvent;
-use keyval_control::history::History;
-use keyval_control::incidents::Incidents;
+use keyval_dictionary::TAKE_OVER_JUMP;
+use keyval_dictionary::event_log::RecordedEvent;
+use keyval_dictionary::history::History;
+use keyval_dictionary::incidents::Incidents;
 use keyval_types::NodeId;
 use keyval_wire::codec;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::{MemberState, Role};
 use keyval_types::NodeId;
 

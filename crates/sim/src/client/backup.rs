@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::keyspace::{Keyspace, readers};
+use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition, follow_command};
-use keyval_types::{RangeId, Sequence, Slot, Stamp};
+use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
 
 use crate::client::backup_log::BackupLog;
@@ -220,7 +220,7 @@ impl Backup {
     fn follow(&mut self, ranges: Vec<usize>, cut: Option<&[Stamp]>) -> Action {
         let command = |range: usize| {
             let last = cut.map(|cut| cut[range].sequence);
-            follow_range(RangeId(range as u16), self.copies[range].position.as_ref(), last)
+            follow_command(RangeId(range as u16), self.copies[range].position.as_ref(), last)
         };
         let commands = ranges.iter().copied().map(command).collect();
         self.requests += ranges.len();
@@ -279,11 +279,4 @@ impl Backup {
         self.stage = if self.has_all_keys() { Stage::Polling } else { Stage::Copying };
         RETRY_PAUSE * self.failed_cuts
     }
-}
-
-/// The `MESH FOLLOW` command for a range of a mesh that may have key groups.
-fn follow_range(range: RangeId, position: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
-    let mut command = follow_command(Slot(0), position, last);
-    command[2] = readers::range_name(range);
-    command
 }

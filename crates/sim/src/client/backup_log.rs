@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::intents;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::changes::read_all;

@@ -33,8 +33,6 @@ use keyval_engine::commands::KeyMap;
 use keyval_messages::client::Reply;
 use keyval_types::{Database, Generation, RangeId};
 
-pub use crate::deprecated::client::*;
-
 /// The mix of commands that a simulated client sends, and their timing.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {

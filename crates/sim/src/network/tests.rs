@@ -58,8 +58,8 @@ impl Pair {
             let runs = self.runs;
             self.act(|network, context| {
                 let greet = |from, to: (Host, NodeId), _| match runs[to.0.0] {
-                    true => Greeting::Welcome(side(from), side(to.0)),
-                    false => Greeting::Refused(None),
+                    true => DialResult::Welcome(side(from), side(to.0)),
+                    false => DialResult::Refused(None),
                 };
                 network.on_event(event, greet, context);
             });

@@ -7,7 +7,8 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
 use crate::clock::Time;
-use keyval_messages::peer::{Lane, PeerMessage, PeerRefusal};
+use keyval_messages::node::NodeMessage;
+use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::{Incarnation, NodeId};
 
 /// The index of a simulated host, counted from 0.
@@ -124,7 +125,7 @@ pub struct FramePayload {
     /// The encoded frame. Empty for most messages, because only a sample of them is run through the codec.
     pub bytes: BytesMut,
     /// The message as a value, which is delivered whether or not it was also encoded.
-    pub said: Option<Box<PeerMessage>>,
+    pub said: Option<Box<NodeMessage>>,
 }
 
 /// A notification from the network to a process.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_control::election::Published;
-use keyval_control::history::History;
 use keyval_control::{election, heartbeat, joining, ownership};
+use keyval_dictionary::Published;
+use keyval_dictionary::history::History;
 use keyval_faults::sites::SiteState;
 use keyval_messages::archive::Record;
 use keyval_messages::election::JournalWrite;

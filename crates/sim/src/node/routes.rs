@@ -7,14 +7,14 @@ use super::worker::{Origin, WorkerInput};
 use super::{BatchCommand, BatchSource, Node, NodeInput, Output, PendingBatch};
 use keyval_control::{heartbeat, ownership};
 use keyval_messages::batch::BatchMessage;
-use keyval_messages::forwarding::MemoryMessage;
+use keyval_messages::batch::MemoryMessage;
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::{Outcome, RangeRequest, RelayMessage};
 use keyval_messages::response::Rejection;
 use keyval_pipeline::Bundle;
-use keyval_store::router::raw::{RawEffect, RawInput};
+use keyval_store::router::raw::RawEffect;
 use keyval_store::{router, store};
 use keyval_types::{NodeId, RangeId};
 
@@ -75,17 +75,6 @@ impl Node {
             store::Effect::Counted { asker, id, counted } => {
                 self.post(NodeInput::Ownership(ownership::Input::Counted { asker, id, counted }));
             }
-        }
-    }
-
-    pub(super) fn route_tail_replies(&mut self, worker: usize) {
-        while let Some(from_tail) = self.stores[worker].take_tail_reply() {
-            if from_tail.reply.is_some() {
-                let progress = self.stores[worker].progress(from_tail.range).expect("a tail has a replica");
-                self.answering_tails.push((from_tail.range, progress));
-                self.routes.from_tails += 1;
-            }
-            self.post(NodeInput::Router(router::Input::Raw(RawInput::FromTail(from_tail))));
         }
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::transaction::{Routing, Step, Transaction};
 use keyval_dispatch::view::{ConnectionState, PortKind, View};
 use keyval_dispatch::{self as commands, Layout, Plan, Planner, Planning, Reach, Route, Runs, Spec, Work};
@@ -13,7 +13,6 @@ use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
-use keyval_messages::request::requests_of;
 use keyval_pipeline::{Context, Host, Observed, Ordering, Pipeline, Shards, Summary, Turn, WorkerState};
 use keyval_resp::{self as resp, Limits, Parser, Protocol};
 use keyval_store::direct::{ClientOptions, DirectTransaction};
@@ -169,7 +168,7 @@ impl Session {
 
     /// The requests that end watches, or fetch keys that could not be watched.
     pub fn take_releases(&mut self) -> Vec<RangeRequest> {
-        requests_of(self.transaction.take_releases())
+        self.transaction.take_releases()
     }
 
     fn reply(&mut self, reply: Reply) {
@@ -224,12 +223,10 @@ impl Session {
         let (batch, protocol) = (&mut self.pipeline.batch, self.client.protocol);
         match self.transaction.step(spec, arguments, &routing) {
             Step::Reply(reply) => self.reply(reply),
-            Step::Forward(request) => self.add_request(request.into(), node),
-            Step::AwaitAll(requests, continuation) => {
-                batch.intercept_all(protocol, requests_of(requests), continuation)
-            }
+            Step::Forward(request) => self.add_request(request, node),
+            Step::AwaitAll(requests, continuation) => batch.intercept_all(protocol, requests, continuation),
             Step::Await(request, continuation) => {
-                let request = self.address(request.into(), node);
+                let request = self.address(request, node);
                 self.pipeline.batch.intercept(protocol, request, continuation);
             }
             Step::Resume(reply, continuation) => {

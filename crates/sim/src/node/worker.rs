@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::Layout;
 use keyval_dispatch::view::{Identity, PortKind, View};
 use keyval_engine::commands::Call;
+use keyval_messages::batch::MemoryMessage;
 use keyval_messages::batch::{BatchMessage, CommandBatch};
-use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::response::Response;
@@ -267,10 +267,6 @@ impl Node {
     fn execute(&mut self, worker: usize, (origin, mut bundle): (Origin, Bundle), now: Now, out: &mut Vec<Output>) {
         let (ticket, mut listing) = (self.next_ticket(), Listing(Vec::new()));
         bundle.execute((&mut self.stores[worker], &mut self.workers[worker].pipelines), now, ticket, &mut listing);
-        if bundle.is_left_to_tail() {
-            self.routes.direct += 1;
-            return self.post(NodeInput::Store(worker, store::Input::Timer));
-        }
         let mut bundle = Some(Box::new(bundle));
         let waiter = || Waiter::Bundle(origin, bundle.take().expect("it waits once"));
         self.after_direct((worker, ticket), &listing.0, waiter, out);

@@ -8,8 +8,9 @@ use super::summary::Summary;
 use crate::checker::{find_divergence, find_imbalance};
 use crate::network::Host;
 use crate::world::{Watch, WatchAction, World};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::spread::{ShardsStatus, Spread};
+use keyval_control::spread::ShardsStatus;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::ownership::{MemberState, ReplicaState, Role};
 
 /// A condition of the scenario commands `until` and `expect`, whose syntax has been validated.

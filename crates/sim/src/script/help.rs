@@ -5,16 +5,16 @@ use std::fmt::Write as _;
 /// The syntax and description of each scenario command. See also [`SHOWS`] and [`CONDITIONS`].
 pub const COMMANDS: &[(&str, &str)] = &[
     (
-        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [spread=always] [shards=no] [db=1] [voters=5] [witness=1] [level=12] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [observations=yes] [loads=yes] [commander=bare]",
+        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [spread=always] [shards=no] [db=1] [voters=5] [witness=1] [level=13] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [observations=yes] [loads=yes] [commander=bare]",
         "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; `spread=` is `placement.spread`, by default `auto`: one shard, until there are more drones than copies and a spare; with `shards=no` every range keeps a log of its own; without `observations=yes` the history gets only the events of Raft commands; with `loads=yes` the commander learns the nodes' memory and commands; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `packed=` is the size up to which a collection is packed; `sweep=` is how many orphans or expired keys a range deletes per step; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
     ),
     (
-        "new n4 [join=n2] [role=witness] [level=12] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
+        "new n4 [join=n2] [role=witness] [level=13] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
         "adds a host and starts a node on it",
     ),
     (
         "start, kill, pause, resume, restart n1... or all",
-        "`kill ... power=off`: the host goes down without closing its connections; `restart ... disk=lost`; `restart ... level=12`: as a build with that highest feature level",
+        "`kill ... power=off`: the host goes down without closing its connections; `restart ... disk=lost`; `restart ... level=13`: as a build with that highest feature level",
     ),
     (
         "cut n1 n2 [way=there], isolate n1, partition n1 n2, heal [n1 n2]",
@@ -100,7 +100,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
         "reconfiguring, configured",
         "a change of the failure timeout, or to or from one replica, is in progress; none is",
     ),
-    ("level 12", "the mesh has committed this feature level"),
+    ("level 14", "the mesh has committed this feature level"),
     ("changing", "a change of voters is in progress"),
     (
         "settled 3",

@@ -69,8 +69,7 @@ impl Runner for OpenEnded<'_> {
 mod tests {
     use super::*;
     use crate::trace::TraceEvent;
-    use keyval_messages::heartbeat::HeartbeatMessage;
-    use keyval_messages::peer::PeerMessage;
+    use keyval_messages::node::{ControlMessage, LivenessMessage, NodeMessage};
     use keyval_types::NodeId;
 
     #[test]
@@ -138,7 +137,9 @@ mod tests {
         happenings.extend(learns.happenings);
         let names_commander = |happening: &TraceEntry| match &happening.what {
             TraceEvent::Heard { message, .. } => match &**message {
-                PeerMessage::Heartbeat(HeartbeatMessage::Beacon(beacon)) => beacon.commander == Some(NodeId(4)),
+                NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::Beacon(beacon))) => {
+                    beacon.commander == Some(NodeId(4))
+                }
                 _ => false,
             },
             _ => false,

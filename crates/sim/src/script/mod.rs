@@ -33,9 +33,8 @@ use super::world::{RequestOutcome, Requester, World, format_reply};
 use cast::Cast;
 use conditions::Condition;
 use keyval_messages::client::Reply;
+use keyval_types::time_text;
 use summary::Summary;
-
-pub use crate::deprecated::script::*;
 
 /// How long a scenario waits, in simulated time, unless the command gives a timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +42,6 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const NO_MESH: &str = "no mesh yet: a scenario begins with `mesh`";
 
 pub use interactive::InteractiveScenario;
-pub(crate) use interactive::LineResult;
 
 type CommandResult = Result<String, Box<dyn Error>>;
 
@@ -208,7 +206,7 @@ impl Scenario {
         }
         if !has_held {
             let state = Summary::of(world).describe();
-            return Err(format!("not within {}: {condition}; {state}", humantime::format_duration(within)).into());
+            return Err(format!("not within {}: {condition}; {state}", time_text::format_duration(within)).into());
         }
         Ok(String::new())
     }
@@ -335,7 +333,7 @@ fn find_host(world: &World, name: &str) -> Result<Host, Box<dyn Error>> {
 }
 
 fn parse_duration(text: &str) -> Result<Duration, Box<dyn Error>> {
-    humantime::parse_duration(text).map_err(|error| format!("{text} is not a duration: {error}").into())
+    time_text::parse_duration(text).map_err(|error| format!("{text} is not a duration: {error}").into())
 }
 
 /// The arguments of a scenario command that have not been consumed yet.

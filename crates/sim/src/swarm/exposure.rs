@@ -1,7 +1,7 @@
 //! Which kind of run exposes each planted bug. A kind follows from a seed's plan alone, so no change
 //! of timing alters it.
 
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_faults::planted::Bug;
 use keyval_store::store::Archiving;
 use keyval_types::Database;
@@ -37,7 +37,7 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         | DirtyRead | LeaseSeenBefore | WaitingUnleased | LeaseFromArrival | PromiseForgotten | ParkedNumbers
         | ReleasedAnswers => has_focus(Focus::Failover),
         OldEpoch | PromotedUnasked | CaughtUpOnce | DroppedCopyCounts | ChunksMissWrites | HalfCopyKept
-        | RecipesToJoiner | GateUnbound | GateBreaks | MiddleReplies => has_focus(Focus::Transfers),
+        | RecipesToJoiner | GateUnbound | GateBreaks => has_focus(Focus::Transfers),
 
         Resent | ReplyNotReplicated | RepliesNotCopied | LowWaterEarly | ReadNotNumbered => has_focus(Focus::Pipelines),
         StageSkipped | FailureForgotten => plan.has_pipelines && plan.database == Database::ZERO && starts_spread,

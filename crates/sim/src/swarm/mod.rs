@@ -50,8 +50,6 @@ pub use nemesis::{Fault, all_faults};
 use plan::{Focus, Plan, one_in};
 use settings::SettingChanges;
 
-pub use crate::deprecated::swarm::*;
-
 /// The mesh must recover within this time after the last fault. Rebalancing has a separate deadline.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(45);
 
@@ -140,7 +138,6 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
 }
 
 /// Like [`run_seed`], but the mesh is always overfilled with caches, under eviction policies and memory rules that keep changing.
-#[doc(hidden)]
 pub fn run_seed_under_memory_pressure(seed: u64, options: &Options) -> Outcome {
     run_and_report(seed, &Plan::draw(seed, options, true), options)
 }
@@ -332,7 +329,7 @@ fn pick<'a, T>(random: &mut ChaCha8Rng, all: &'a [T]) -> &'a T {
 mod tests {
     use super::*;
 
-    /// A few short runs for every build. `keyval sim run` does the long ones.
+    /// A few short runs for every build. `keyval-lab sim run` does the long ones.
     #[test]
     fn some_seeds_violate_no_invariant_and_are_reproducible() {
         let options = Options { harm: Duration::from_secs(60), ..Options::default() };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keyval_control::groups::GroupChange;
+use keyval_dictionary::groups::GroupChange;
 use keyval_engine::commands::groups::{PIN_GROUP, RuleState};
 use keyval_messages::client::Reply;
 use rand::Rng;

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_store::store::Archiving;
 use keyval_types::Database;
 use rand::{Rng, SeedableRng};

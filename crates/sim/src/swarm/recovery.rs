@@ -11,7 +11,7 @@ use crate::checker::{QueueEvent, find_avoidable_imbalance, find_divergence};
 use crate::disk::Health;
 use crate::network::{Host, NetworkConditions};
 use crate::world::{RequestOutcome, Requester};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, MemberState, ReplicaState, Role};
 use keyval_types::{NodeId, RangeId};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::ownership::Order;
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};

@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::requests::reply_of;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::{self, Published};
-use keyval_control::history::History;
+use keyval_control::election::{self};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::history::History;
 use keyval_messages::events;
 use keyval_messages::ownership::{Cause, Chain};
 use keyval_store::store::Archiving;
 use keyval_types::{Now, RangeId};
 
 use super::{Event, WatchAction, World};
-use crate::checker::{Acknowledged, Fact};
+use crate::checker::Fact;
 use crate::network::Host;
 use crate::node::{MachineId, Node, NodeInput, Output};
 
@@ -69,7 +70,6 @@ impl World {
 
     /// Applies the effects that left a process, in order.
     pub(super) fn apply_effects(&mut self, host: Host, mut out: Vec<Output>) {
-        self.check_tail_replies(host);
         for out in out.drain(..) {
             // An earlier effect has ended the process, so the rest are dropped.
             if self.places[host.0].node.is_none() {
@@ -170,16 +170,6 @@ impl World {
         let copies = &self.replicas(range);
         let fact = Fact::Answered { node: id, life, range, chain, newest: &newest, copies, others };
         self.checkers.observe(self.queue.now(), &fact);
-    }
-
-    fn check_tail_replies(&mut self, host: Host) {
-        let Some(node) = &mut self.places[host.0].node else { return };
-        for (range, tail) in std::mem::take(&mut node.answering_tails) {
-            let Some(newest) = self.newest_chain(range) else { continue };
-            if let Err(what) = Acknowledged::check_tail(range, tail, newest, &self.replicas(range)) {
-                self.checkers.violate(self.queue.now(), "acknowledged", what);
-            }
-        }
     }
 
     fn on_read(&mut self, host: Host, range: RangeId, chain: &Chain) {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use keyval_control::groups::{Affinity, GroupChange};
+use keyval_dictionary::groups::{Affinity, GroupChange};
 use keyval_types::RangeId;
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -52,7 +52,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use keyval_control::following::{Decision, Follower};
-    use keyval_control::groups::Loads;
+    use keyval_dictionary::groups::Loads;
     use keyval_types::{Database, Instant};
 
     use super::*;

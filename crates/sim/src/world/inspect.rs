@@ -7,7 +7,7 @@ use super::{HostState, World};
 use crate::checker::{Fact, ReplicaView, View};
 use crate::network::{Host, MAX_FRAMES};
 use crate::node::Node;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_messages::ownership::{Chain, MeshSettings};
 use keyval_store::store::Progress;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use keyval_dispatch::blocking::{BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId};
 use keyval_dispatch::view::PortKind;
 use keyval_messages::client::Reply;
-use keyval_messages::client::Request;
+use keyval_messages::request::RangeRequest;
 use keyval_messages::request::{BlockingStep, RangeOperation};
 use keyval_resp as resp;
 use keyval_store::Machine;
@@ -220,7 +220,7 @@ impl World {
         let now = self.clock(connection.host).instant;
         let config = Config {
             id: connection.next_command,
-            request: Request { range: range.to_released(), words: arguments(&line).into(), write: true, session: 0 },
+            request: RangeRequest::command(range, arguments(&line).into(), true),
             timeout: Duration::from_secs(seconds),
             park: self.places[connection.host.0].spec.park,
         };

@@ -1,8 +1,8 @@
 //! Reports the nodes' loads to the commander, as `actors::control::groups` does. A report arrives at
 //! once, unless its node is down or paused.
 
-use keyval_control::groups::{NodeLoad, PackedLoad};
 use keyval_control::ownership;
+use keyval_dictionary::groups::{NodeLoad, PackedLoad};
 use keyval_messages::ownership::Role;
 use keyval_types::NodeId;
 

@@ -26,6 +26,7 @@ mod search;
 mod shards;
 mod slow_disks;
 mod tellers;
+mod uncertainty;
 mod watch;
 mod watch_requests;
 
@@ -54,15 +55,13 @@ use super::node::upkeep::UpkeepPlan;
 use super::queue::Queue;
 use super::trace::Trace;
 use events::{Event, SAMPLE_INTERVAL};
-use keyval_control::election::Published;
-use keyval_control::spread::Spread;
+use keyval_dictionary::Published;
+use keyval_dictionary::spread::Spread;
 use keyval_engine::commands::KeyMap;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, MeshSettings};
 use keyval_types::{Database, Generation, NodeId, Now, RangeId};
 use requests::PendingRequest;
-
-pub use crate::deprecated::world::*;
 
 /// A process that waits for the answer to its join request.
 #[derive(Debug)]

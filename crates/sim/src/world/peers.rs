@@ -16,18 +16,18 @@ use crate::checker::Fact;
 use crate::network::{self, DialResult, FramePayload, Host, Kind, Notification, Side};
 use crate::node::{Node, NodeInput};
 use crate::trace::fingerprint;
-use keyval_control::dictionary::Dictionary;
 use keyval_control::{heartbeat, ownership};
+use keyval_dictionary::Dictionary;
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::election::ElectionMessage;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{ControlMessage, HealthProblem, HeartbeatBody, LivenessMessage, NodeMessage};
+use keyval_messages::node::{ControlMessage, NodeMessage};
 use keyval_messages::peer::{Lane, PROTOCOL, PeerRefusal};
 use keyval_messages::request::RelayMessage;
 use keyval_types::{Incarnation, NodeId, Version};
+use keyval_wire::envelope;
 use keyval_wire::frame::Frames;
 use keyval_wire::handshake::{Called, Caller, LocalState, TIME_LIMIT};
-use keyval_wire::{envelope, legacy};
 
 /// The initial capacity of a frame's buffer, which fits most frames.
 const TYPICAL_FRAME_BYTES: usize = 256;
@@ -83,18 +83,16 @@ impl World {
 
     fn parcel(&mut self, message: NodeMessage) -> FramePayload {
         self.messages_sent += 1;
-        let is_unchanged = match &message {
-            NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::Beacon(body))) => has_legacy_form(body),
-            NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::WatchLink)) => false,
-            NodeMessage::Control(ControlMessage::Election(_) | ControlMessage::Heartbeat(_)) => true,
-            other => matches!(other, NodeMessage::Chain(_)),
-        };
+        let is_frequent = matches!(
+            message,
+            NodeMessage::Chain(_) | NodeMessage::Control(ControlMessage::Election(_) | ControlMessage::Heartbeat(_))
+        );
         let mut bytes = BytesMut::new();
-        if !is_unchanged || self.messages_sent.is_multiple_of(ENCODE_PERIOD) {
+        if !is_frequent || self.messages_sent.is_multiple_of(ENCODE_PERIOD) {
             bytes.reserve(TYPICAL_FRAME_BYTES);
             envelope::push(&message, &mut bytes).expect("no message is longer than its lane allows");
         }
-        FramePayload { bytes, said: is_unchanged.then(|| Box::new(legacy::encode(message))) }
+        FramePayload { bytes, said: is_frequent.then(|| Box::new(message)) }
     }
 
     pub(super) fn send_back(&mut self, connection: u64, message: NodeMessage) {
@@ -186,7 +184,7 @@ impl World {
                         NodeMessage::Watches(_) | NodeMessage::Rewind(_) => {
                             self.trace.log(at, Some(receiver), || format!("receives from {sender}: {message:?}"));
                         }
-                        _ => self.trace.log_message(at, sender, receiver, &legacy::encode(message.clone())),
+                        _ => self.trace.log_message(at, sender, receiver, &message),
                     }
                 }
                 if lane == Lane::Control {
@@ -508,22 +506,14 @@ impl World {
     }
 }
 
-/// Whether the released type of a heartbeat can carry all of this one.
-fn has_legacy_form(body: &HeartbeatBody) -> bool {
-    let mut problems = body.ailing.iter().chain(body.others_ailing.iter().flat_map(|(_, problems)| problems));
-    body.forecast.is_none()
-        && body.doubts.is_empty()
-        && !problems.any(|it| matches!(it, HealthProblem::PoorLink(..) | HealthProblem::SlowDisk { .. }))
-}
-
 /// Takes the message out of a frame's payload. If it has both forms, asserts that they are equal.
 fn unpack(FramePayload { mut bytes, said }: FramePayload, lane: Lane) -> NodeMessage {
-    let said = said.and_then(|said| legacy::decode(*said));
+    let said = said.map(|said| *said);
     if bytes.is_empty() {
         return said.expect("a message was sent");
     }
     let frame = Frames::of(lane).next(&mut bytes).expect("a frame is well formed").expect("a frame is whole");
-    let heard = envelope::read(&frame, lane).ok().flatten().expect("what was encoded can be decoded");
+    let heard = envelope::read(&frame, lane).expect("what was encoded can be decoded");
     assert!(said.is_none_or(|said| said == heard), "the decoded message differs from the original");
     heard
 }

@@ -4,17 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
 use keyval_dispatch::view::PortKind;
 use keyval_pipeline::Ordering;
-use keyval_store::exactly_once;
-use keyval_types::{Eviction, Generation, Incarnation, NodeId, RangeId};
+use keyval_types::{Eviction, RangeId};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
 use super::requests::Payload;
+use super::uncertainty::Numbering;
 use super::{Event, RequestOutcome, Requester, World};
-use crate::checker::exactly_once::check_uncertain;
 use crate::client::pipelines::{
     Cleanup, CrossedReads, Exchange, Jobs, OwnedKeys, Pipeline, Round, Route, has_code, is_success,
 };
@@ -65,16 +63,6 @@ struct Sent {
     outcomes: Vec<Option<RequestOutcome>>,
     /// None if the node does not number its writes, so that any loss gives `UNCERTAIN`.
     numbering: Option<Numbering>,
-}
-
-/// What the node that numbers a pipeline's writes knew when the pipeline was sent.
-#[derive(Clone, Copy, Debug)]
-struct Numbering {
-    node: NodeId,
-    incarnation: Incarnation,
-    park: Duration,
-    /// The sum of the generations of the round's ranges.
-    generation: Generation,
 }
 
 impl World {
@@ -194,7 +182,8 @@ impl World {
             Route::Head => (self.head_known_at(home, range), Payload::Commands(commands, PortKind::Cluster)),
         };
         let at = at.unwrap_or(home);
-        let numbering = self.numbering(at, &self.pipelines.rounds[&round]);
+        let running = &self.pipelines.rounds[&round];
+        let numbering = self.numbering(at, (!running.may_move).then(|| running.ranges.clone()));
         let (id, start) = (self.submit(at, payload, Requester::Nobody, TIMEOUT), self.now());
         let outcomes = vec![None; pipeline.commands.len()];
         self.pipelines.sent.insert(id, Sent { round, pipeline, start, outcomes, numbering });
@@ -211,10 +200,7 @@ impl World {
         for position in positions.iter().copied() {
             sent.outcomes[position] = Some(outcome.clone());
             self.count(outcome_name(outcome));
-            if let Err(why) = self.check_cause(&sent, outcome) {
-                let what = format!("{} got {outcome:?}: {why}", sent.pipeline.commands[position]);
-                self.checkers.violate(self.queue.now(), "needless_uncertain", what);
-            }
+            self.check_cause(sent.numbering.as_ref(), &sent.pipeline.commands[position].to_string(), outcome);
         }
         if sent.outcomes.iter().any(Option::is_none) {
             self.pipelines.sent.insert(id, sent);
@@ -248,28 +234,6 @@ impl World {
         }
     }
 
-    /// Checks that an `UNCERTAIN` has a cause. Replicas may forget the replies for a node that has left the roster or was declared dead.
-    fn check_cause(&self, sent: &Sent, outcome: &RequestOutcome) -> Result<(), String> {
-        let (Some(numbering), Some(newest)) = (sent.numbering, self.newest_dictionary()) else { return Ok(()) };
-        let is_gone = !numbers_writes(newest, numbering.node) || newest.is_dead(numbering.node, numbering.incarnation);
-        if !has_code(outcome, &["UNCERTAIN"]) || is_gone {
-            return Ok(());
-        }
-        let generation = generation_in(newest, &self.pipelines.rounds[&sent.round]);
-        check_uncertain(self.now().since(sent.start), numbering.park, generation != numbering.generation)
-    }
-
-    fn numbering(&self, at: Host, round: &Running) -> Option<Numbering> {
-        let process = self.places[at.0].node.as_ref()?;
-        let ((node, incarnation), park, known) = (process.me(), process.setup.park, &process.known()?.dictionary);
-        numbers_writes(known, node).then(|| Numbering {
-            node,
-            incarnation,
-            park,
-            generation: generation_in(known, round),
-        })
-    }
-
     /// A number that rises whenever one of these ranges may have lost acknowledged writes.
     fn losses(&self, ranges: &[RangeId]) -> u64 {
         ranges.iter().map(|range| self.generation(*range).0).sum()
@@ -283,17 +247,6 @@ impl World {
     fn count(&mut self, name: &'static str) {
         *self.pipelines.counts.entry(name).or_default() += 1;
     }
-}
-
-fn numbers_writes(dictionary: &Dictionary, node: NodeId) -> bool {
-    exactly_once::needs_numbers(dictionary) && dictionary.roster.contains_key(&node)
-}
-
-/// The sum of the generations of the ranges in which a round's commands may run. Unlike [`World::losses`], it also counts lossless
-/// recoveries, which lose the reply log.
-fn generation_in(dictionary: &Dictionary, round: &Running) -> Generation {
-    let chains = dictionary.ranges().filter(|(range, _)| round.may_move || round.ranges.contains(range));
-    Generation(chains.map(|(_, chain)| chain.generation.0).sum())
 }
 
 fn outcome_name(outcome: &RequestOutcome) -> &'static str {
@@ -331,7 +284,7 @@ mod tests {
             let routes = ["batches_to_routers", "bundles_to_nodes", "bundles_to_workers", "calls_from_raw_bytes"];
             let rounds =
                 ["causal_order", "commands_answered", "crossed_reads", "exactly_once", "slot_order", "strict_order"];
-            let mut expected = [&routes[..], &rounds, &["replies_from_tails"]].concat();
+            let mut expected = [&routes[..], &rounds].concat();
             expected.sort_unstable();
             assert_eq!(names, expected, "database {database}");
         }

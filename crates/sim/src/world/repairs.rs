@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, NodeId, RangeId};

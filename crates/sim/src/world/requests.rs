@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_messages::response::Response;
-use keyval_wire::legacy;
+use keyval_replication::rejections;
 use rand::Rng;
 
 use super::{Event, World};
@@ -93,17 +93,17 @@ struct PendingCommand {
     parts: Vec<Option<Reply>>,
 }
 
-/// A response as the reply of a [`RequestOutcome`], which is a released type.
+/// A response as the reply of a [`RequestOutcome`].
 pub(super) fn reply_of(response: Response) -> Reply {
     match response {
         Response::Reply(reply) => reply,
-        rejection => legacy::requests::encode_response(rejection),
+        rejection => rejections::encode_response(rejection),
     }
 }
 
 /// The inverse of [`reply_of`].
 pub(super) fn response_of(reply: Reply) -> Response {
-    legacy::requests::decode_response(reply)
+    rejections::decode_response(reply)
 }
 
 impl World {

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::indexes::{IndexChange, IndexEdit, StoredIndex};
-use keyval_engine::documents::parse_definition;
+use keyval_dictionary::indexes::{IndexChange, IndexEdit, StoredIndex};
+use keyval_engine::documents::is_valid_path;
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_search::{Budget, Protocol, Query, QueryKind, Reply as Found};
 use keyval_store::search::protocol::QueryText;
 use keyval_store::search::{Assembly, MeshSearch, Round, SearchStep, ShardLayout, find_divergence};
-use keyval_types::{FeatureLevel, Generation};
+use keyval_types::Generation;
 use rand::Rng;
 
 use super::requests::Payload;
@@ -100,7 +100,7 @@ impl World {
 
     /// How many searches have ended with a result. None if the run has none, or the mesh cannot search yet.
     pub(crate) fn completed_searches(&self) -> Option<u64> {
-        let can_search = self.newest_dictionary().is_some_and(|it| it.feature_level() >= FeatureLevel::SEARCH);
+        let can_search = self.newest_dictionary().is_some();
         (self.searches.is_running && can_search).then_some(self.searches.completed)
     }
 
@@ -145,7 +145,7 @@ impl World {
     }
 
     fn order_index(&mut self, at: Host, edit: IndexEdit) {
-        if self.dictionary(at).is_some_and(|known| known.feature_level() >= FeatureLevel::SEARCH) {
+        if self.dictionary(at).is_some() {
             let change = IndexChange { token: self.next_id(), database: self.database, edit };
             self.submit(at, Payload::Order(MeshOrder::Indexes(Some(change))), Requester::Nobody, TIMEOUT);
         }
@@ -268,7 +268,9 @@ impl World {
         self.compare_indexes(&arguments("word0|word1 WITHSCORES NOCONTENT LIMIT 0 2"));
         let dictionary = self.dictionary(host)?;
         let index = dictionary.indexes().find(self.database, INDEX.as_bytes())?.clone();
-        let definition = Arc::new(parse_definition(&index.arguments).expect("the definition is valid"));
+        let definition = Arc::new(
+            keyval_search::Definition::parse(&index.arguments, &is_valid_path).expect("the definition is valid"),
+        );
         let query = Query::parse(&definition, text.kind, &text.arguments).expect("the query is valid");
         let layout = Arc::new(ShardLayout::new(dictionary, self.database));
         let machine = MeshSearch::describe(id, layout, index).query(&query, text);

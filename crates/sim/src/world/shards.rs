@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_store::store::{Archiving, Progress};
 use keyval_types::{Generation, RangeId, Stamp};

@@ -19,6 +19,7 @@ use rand::seq::IteratorRandom;
 
 use super::requests::Payload;
 use super::rounds::Assignment;
+use super::uncertainty::Numbering;
 use super::{Event, RequestOutcome, Requester, World};
 use crate::checker::{Fact, ListOutcome};
 use crate::client::is_refusal;
@@ -126,6 +127,8 @@ pub struct Teller {
     transaction: Transaction,
     continuation: Option<Continuation>,
     pipeline: Option<PipelineReplies>,
+    /// That of the request in flight.
+    numbering: Option<Numbering>,
 }
 
 /// Collects the replies to a pipeline of transactions.
@@ -180,6 +183,7 @@ impl World {
             transaction,
             continuation: None,
             pipeline: None,
+            numbering: None,
         });
     }
 
@@ -188,6 +192,7 @@ impl World {
         if self.tellers[index].task.is_none() && self.tellers[index].works {
             self.start_task(index);
         }
+        self.tellers[index].numbering = self.numbering(self.tellers[index].at, None);
         let teller = &mut self.tellers[index];
         let arguments = split(match &mut teller.task {
             None => return,
@@ -268,19 +273,14 @@ impl World {
         burst.is_multiple_of(CROWDED_PERIOD).then(|| Host(burst / CROWDED_PERIOD % self.places.len()))
     }
 
-    fn teller_sends(
-        &mut self,
-        index: usize,
-        requests: Vec<impl Into<RangeRequest>>,
-        continuation: Option<Continuation>,
-    ) {
+    fn teller_sends(&mut self, index: usize, requests: Vec<RangeRequest>, continuation: Option<Continuation>) {
         // Every third client ignores shards, so that coordinators and whole shards compete for the same keys.
         let node = self.places[self.tellers[index].at.0].node.as_ref().filter(|_| index % 3 != 2);
         let address = |request| match node {
             Some(node) => node.address(request, self.database),
             None => request,
         };
-        let requests: Vec<RangeRequest> = requests.into_iter().map(Into::into).map(address).collect();
+        let requests: Vec<RangeRequest> = requests.into_iter().map(address).collect();
         let teller = &mut self.tellers[index];
         teller.continuation = continuation;
         let (at, timeout) = (teller.at, teller.timeout());
@@ -290,6 +290,8 @@ impl World {
 
     /// Handles the outcome of the commands at these positions of a transfer client's request.
     pub(super) fn on_teller_outcome(&mut self, index: usize, positions: &[usize], outcome: &RequestOutcome) {
+        let numbering = self.tellers[index].numbering.clone();
+        self.check_cause(numbering.as_ref(), "a transaction", outcome);
         let teller = &mut self.tellers[index];
         let mut reply =
             if let RequestOutcome::Reply(reply) = outcome { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
@@ -312,7 +314,7 @@ impl World {
             return;
         }
         for request in self.tellers[index].transaction.take_releases() {
-            let request = RangeRequest { session: self.next_id(), ..request.into() };
+            let request = RangeRequest { session: self.next_id(), ..request };
             self.submit(self.tellers[index].at, Payload::InSession(request), Requester::Nobody, SPANNING_TIMEOUT);
         }
     }

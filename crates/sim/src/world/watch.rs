@@ -6,7 +6,7 @@ use super::World;
 use crate::network::Host;
 use crate::node::Proposal;
 use crate::trace::variant_name;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::chain::ChainMessage;
 use keyval_messages::node::{ControlMessage, NodeMessage, ShardMessage};
 use keyval_messages::ownership::{Command, OwnershipMessage};

@@ -150,7 +150,6 @@ impl Embedded {
     }
 
     /// Like [`Embedded::open`]. A compaction takes about `memory` bytes, and the page cache at most an eighth of that.
-    #[doc(hidden)]
     pub fn open_within(directory: &Path, memory: usize) -> Result<Self, ArchiveError> {
         let (path, place) = (directory.join(Self::FILE), directory.display().to_string());
         create_files(directory)
@@ -176,7 +175,6 @@ impl Embedded {
     }
 
     /// Like [`Embedded::reopen`], with `memory` as for [`Embedded::open_within`].
-    #[doc(hidden)]
     pub fn reopen_within(directory: &Path, memory: usize) -> Result<Self, ArchiveError> {
         Self::require_store(directory)?;
         // An older format lacks some of the files. If they cannot be created, opening them reports the error.

@@ -92,17 +92,14 @@ pub trait Archive: Debug + Send + Sync {
     }
 
     /// Reports the feature level that the mesh has committed. Must not block.
-    #[doc(hidden)]
     fn set_feature_level(&self, _level: FeatureLevel) {}
 
     /// The ranges whose copy is no longer what this process last wrote, as after the failover of a database.
-    #[doc(hidden)]
     fn stale_ranges(&self) -> Result<Vec<RangeId>, ArchiveError> {
         Ok(Vec::new())
     }
 
     /// The other meshes that have keys in a shared archive, each with the time of its last write.
-    #[doc(hidden)]
     fn other_meshes(&self) -> Result<Vec<(MeshId, SystemTime)>, ArchiveError> {
         Ok(Vec::new())
     }

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fixedbitset::FixedBitSet;
-use keyval_control::dictionary::Dictionary;
-use keyval_engine::documents::{StoredDocument, parse_definition};
+use keyval_dictionary::Dictionary;
+use keyval_engine::documents::{StoredDocument, is_valid_path};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::ChangeRef;
@@ -157,7 +157,7 @@ impl Indexes {
                 continue;
             }
             // Every node can read a definition that the feature level allows. Queries fail on a damaged one.
-            let Ok(definition) = parse_definition(&stored.arguments) else { continue };
+            let Ok(definition) = keyval_search::Definition::parse(&stored.arguments, &is_valid_path) else { continue };
             self.prefixes[database.number()].add(stored.id, definition.prefixes());
             let index = Index::with_cell_sizes(Arc::new(definition), self.cell_sizes);
             self.all.insert(stored.id, WorkerIndex { database, index });

@@ -19,7 +19,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::ChainFrame;
@@ -38,8 +38,6 @@ pub use keyval_engine::commands::scripting::kill_request;
 pub(super) use keyval_replication::Dataset;
 pub use keyval_replication::{Archiving, Limits, Progress, ReplicaSnapshot, TransferCounters, position_in};
 use keyval_replication::{RangeMap, Replication};
-
-pub use crate::deprecated::chain::*;
 
 /// This node's replica of one shard, or a fragment of one (`replication::regroup`).
 #[derive(Clone, Debug)]

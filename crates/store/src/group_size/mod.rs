@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keyval_control::groups::KeySize;
+use keyval_dictionary::groups::KeySize;
 use keyval_engine::commands::groups::{Locator, Pattern};
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::request::RangeRequest;

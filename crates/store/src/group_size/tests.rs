@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keyval_control::groups::KeySize;
+use keyval_dictionary::groups::KeySize;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::groups::Pattern;
 use keyval_messages::client::Reply;

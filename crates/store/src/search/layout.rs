@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_types::{Database, RangeId, ShardId, Version};
 
 use super::protocol::RangeSet;

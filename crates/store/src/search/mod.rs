@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::indexes::StoredIndex;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::indexes::StoredIndex;
 use keyval_engine::commands::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::request::{RangeOperation, RangeRequest};

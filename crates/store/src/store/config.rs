@@ -1,6 +1,6 @@
 //! Applies the node's own limits and the parameters of `CONFIG SET` to a store.
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 use super::{Limits, Store};
 use crate::own_limits::OwnLimits;

@@ -6,7 +6,7 @@ use keyval_types::{Database, Now, RangeId};
 
 use super::{BACKLOG_BYTES, Effect, Store};
 use crate::chain::{Context, ShardReplica};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 impl Store {
     /// How the keys of a database map to ranges. None before the first dictionary.
@@ -16,14 +16,12 @@ impl Store {
     }
 
     /// Finds the ranges of a database's keys. Unlike [`Store::key_map`], it knows the key groups. None before the first dictionary.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn locator(&self, database: Database) -> Option<Locator<'_>> {
         self.key_map(database).map(|map| self.locator_of(map))
     }
 
     /// The same for a client's keys. `spans_shards` says whether its commands may use all ranges of a shard together.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn locator_for(&self, database: Database, spans_shards: bool) -> Option<Locator<'_>> {
         let locator = self.locator(database)?;

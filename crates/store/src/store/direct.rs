@@ -16,7 +16,7 @@ use keyval_types::{Now, RangeId};
 use crate::chain::{Context, Invocation, Operation, ReplyTo, ShardReplica, Status};
 use crate::exactly_once::WriteId;
 use crate::store::{KeyLocation, Store};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 mod lookahead;
 mod transactions;
@@ -120,35 +120,30 @@ impl DirectCall<'_> {
 
 impl Store {
     /// The newest dictionary that this store has processed. None before the first.
-    #[doc(hidden)]
     #[inline]
     pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
         self.shared.env.mesh.dictionary()
     }
 
     /// Whether this store has the head of a range.
-    #[doc(hidden)]
     #[inline]
     pub fn is_head(&self, range: RangeId) -> bool {
         self.replicas.shard(range).is_some_and(|replica| replica.replication.is_head())
     }
 
     /// A counter that grows by the size of each fast-path reply that has to wait for replication. The store's next step resets it.
-    #[doc(hidden)]
     #[inline]
     pub fn waiting_reply_bytes(&self) -> usize {
         self.shared.load.reply_bytes()
     }
 
     /// Whether this store has a replica of a range, and all writes that it has applied are on all serving replicas.
-    #[doc(hidden)]
     #[inline]
     pub fn is_clean(&self, range: RangeId) -> bool {
         self.replica(range).is_some_and(|replica| replica.replication.is_clean())
     }
 
     /// The size of the reply logs of all ranges, in bytes.
-    #[doc(hidden)]
     pub fn reply_log_bytes(&self) -> usize {
         self.shared.resources.replies.bytes()
     }

@@ -12,7 +12,6 @@ use crate::Machine;
 impl Store {
     /// Like a step with [`Input::Peer`], but may leave the range unsettled. The caller must step the store after the last frame, at
     /// least with [`Input::Timer`]. Each range then acknowledges all its new writes at once.
-    #[doc(hidden)]
     #[inline]
     pub fn take_frame(
         &mut self,

@@ -10,7 +10,7 @@ use super::recovery::Lookup;
 use super::shards::Handoff;
 use crate::chain::ScriptJob;
 use crate::large_transfers::LargeTransfers;
-use keyval_control::heartbeat::{Adoption, Leases};
+use keyval_dictionary::{Adoption, Leases};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{ChainFrame, ReplicaDigest};

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
@@ -67,7 +67,6 @@ impl PendingJoins {
 
 impl Store {
     /// Passes the metadata of the ranges of [`Store::expect_archived`], including those of other workers.
-    #[doc(hidden)]
     pub fn describe_archive(&mut self, copies: BTreeMap<RangeId, ArchivedCopy>) {
         self.pending_joins.archived = copies;
     }

@@ -5,8 +5,8 @@
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
 use crate::store::Store;
+use keyval_engine::commands::Call;
 use keyval_engine::commands::groups::Locator;
-use keyval_engine::commands::{Call, KeyMap};
 use keyval_engine::keyspace::{Hint, KeyPrefetch};
 use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, RangeId, prefetch};
@@ -39,14 +39,7 @@ impl Store {
         self.locate_by(self.locator(Database::ZERO)?, key, writes)
     }
 
-    /// Like [`Store::locate`], in any database.
-    #[inline(always)]
-    pub fn locate_with(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<KeyLocation> {
-        self.locate_by(self.locator_of(map), key, writes)
-    }
-
-    /// Like [`Store::locate_with`]. The locator must be this store's, because a direct call trusts the location.
-    #[doc(hidden)]
+    /// Like [`Store::locate`], in any database. The locator must be this store's, because a direct call trusts the location.
     #[inline(always)]
     pub fn locate_by(&self, locator: Locator<'_>, key: &[u8], writes: bool) -> Option<KeyLocation> {
         self.locate_in(locator.range_of(key), key, writes)

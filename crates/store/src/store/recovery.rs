@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{Effect, Store, chain_of};
 use crate::chain::ShardReplica;
-use keyval_control::dictionary::Shard;
+use keyval_dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::ArchivedCopy;

@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use keyval_control::dictionary::{Dictionary, Shard};
-use keyval_control::heartbeat::Adoption;
+use keyval_dictionary::Adoption;
+use keyval_dictionary::{Dictionary, Shard};
 use keyval_messages::watches::WatchedKeys;
 use keyval_replication::is_listed_in;
 use keyval_types::{Now, RangeId, ShardId, Version};
@@ -63,14 +63,12 @@ impl Store {
     /// The next handoff, which the caller must pass to the store of that worker as
     /// [`Input::Handoff`](super::Input::Handoff). It must first have performed the step's effects,
     /// so that the archive gets the records of both stores in order.
-    #[doc(hidden)]
     #[inline]
     pub fn take_handoff(&mut self) -> Option<(usize, Handoff)> {
         self.custody.outgoing.pop_front()
     }
 
     /// The handoffs that have arrived ahead of their dictionary.
-    #[doc(hidden)]
     pub fn early_handoffs(&self) -> &[Handoff] {
         &self.custody.early
     }

@@ -4,7 +4,7 @@ use keyval_engine::commands::tally::Tally;
 use keyval_types::{NodeId, RangeId, ShardId};
 
 use crate::store::Store;
-use keyval_control::groups::{Evidence, RangeLoad};
+use keyval_dictionary::groups::{Evidence, RangeLoad};
 
 impl Store {
     /// The keyspace hits, misses and sampled keys since the store's actor last collected them.
@@ -19,26 +19,22 @@ impl Store {
     }
 
     /// Each shard that this store heads, with the sequence numbers of its last write and its commit point.
-    #[doc(hidden)]
     pub fn shard_commit_points(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
         let logs = self.replicas.shards().map(|replica| &replica.replication).filter(|log| log.is_head());
         logs.map(|log| (log.id(), log.applied().sequence.0, log.clean().0))
     }
 
     /// The size and traffic of the ranges that this store heads, except those in which a long script is running.
-    #[doc(hidden)]
     pub fn range_loads(&self) -> Vec<RangeLoad> {
         self.replicas.ranges().filter_map(|replica| replica.data.load(replica.replication, &self.shared)).collect()
     }
 
     /// The keys that the commands of a packed mesh have used together since the last call.
-    #[doc(hidden)]
     pub fn take_evidence(&mut self) -> Evidence {
         std::mem::take(&mut self.shared.evidence)
     }
 
     /// Counts a direct command that another node has forwarded. Requests are counted as they run.
-    #[doc(hidden)]
     #[inline]
     pub fn count_forwarded(&mut self, range: RangeId, from: NodeId) {
         if let Some(data) = self.replicas.range_mut(range) {
@@ -47,7 +43,6 @@ impl Store {
     }
 
     /// For each range that counts them, how many commands each other node has forwarded since its chain last changed.
-    #[doc(hidden)]
     pub fn forwarded_commands(&self) -> Vec<(RangeId, NodeId, u64)> {
         self.replicas.ranges().flat_map(|replica| replica.data.forwarded_commands()).collect()
     }

@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use keyval_client::ConnectOptions;
 use keyval_client::{Client, ClientError, command};
-use keyval_engine::keyspace::readers;
 use keyval_messages::client::Reply;
-use keyval_messages::follow::FollowReply;
 use keyval_wire::codec;
 use serde::de::DeserializeOwned;
 
@@ -35,8 +33,6 @@ pub struct Connection {
     client: Option<Client>,
     /// When the current run of failures began. `None` after a success.
     failing_since: Option<Instant>,
-    /// False once the node has refused the feature level in `MESH FOLLOW`.
-    takes_level: bool,
 }
 
 impl Connection {
@@ -52,7 +48,6 @@ impl Connection {
             cancellation,
             client: None,
             failing_since: None,
-            takes_level: true,
         }
     }
 
@@ -127,22 +122,6 @@ impl Connection {
             _ => self.failing_since = None,
         }
         Ok(read)
-    }
-
-    /// Like [`Self::read_all`] for `MESH FOLLOW`. A node up to release 0.4.0 refuses a range's name
-    /// that has a feature level, and is asked again without.
-    ///
-    /// # Errors
-    /// As [`Self::read_all`].
-    pub fn follow(&mut self, mut commands: Vec<Vec<Bytes>>) -> Result<Vec<Option<FollowReply>>, Failure> {
-        if self.takes_level {
-            match self.read_all(&commands) {
-                Err(Failure::Mesh(ClientError::Refused(why))) if why.starts_with("ERR ") => self.takes_level = false,
-                replies => return replies,
-            }
-        }
-        commands.iter_mut().for_each(|command| command[2] = readers::without_level(&command[2]));
-        self.read_all(&commands)
     }
 
     /// Sends one command, without retrying.

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_messages::follow::HeadPosition;
+use keyval_messages::follow::{FollowReply, HeadPosition, follow_command};
 use keyval_messages::status::Status;
 use keyval_os::clock::wall_ms;
 use keyval_types::{RangeId, Stamp};
@@ -26,7 +26,6 @@ use keyval_wire::codec;
 use super::Failure;
 use super::connection::Connection;
 use super::folder::Data;
-use super::ranges::Ranges;
 
 /// The number of pages of keys requested together. It is small, so that client commands do not queue behind them.
 const PAGES_PER_REQUEST: usize = 8;
@@ -75,8 +74,6 @@ pub struct Cut {
 pub struct Copier<'a, P> {
     connection: &'a mut Connection,
     data: &'a mut Data,
-    /// The mesh's ranges at the start. [`Data`] also has those that were created since.
-    ranges: Ranges,
     progress: P,
     followed: Instant,
     /// The heavily written ranges, each with when that was last seen. They are polled often, so that their backlogs do not overflow.
@@ -92,11 +89,10 @@ pub struct Copier<'a, P> {
 
 impl<'a, P: CopyObserver> Copier<'a, P> {
     /// Starts a copy, or resumes the one in `data`.
-    pub fn new(connection: &'a mut Connection, data: &'a mut Data, ranges: Ranges, progress: P) -> Self {
+    pub fn new(connection: &'a mut Connection, data: &'a mut Data, progress: P) -> Self {
         Self {
             connection,
             data,
-            ranges,
             progress,
             followed: Instant::now(),
             busy: BTreeMap::new(),
@@ -210,10 +206,10 @@ impl<'a, P: CopyObserver> Copier<'a, P> {
         let (count, mut answered) = (self.data.ranges(), false);
         let args = |range: &RangeId| {
             let last = stamps.map(|stamps| stamps[usize::from(range.0)].sequence);
-            self.ranges.follow(*range, self.data.place(*range), last)
+            follow_command(*range, self.data.place(*range), last)
         };
         let commands: Vec<Vec<Bytes>> = ranges.iter().map(args).collect();
-        for (range, reply) in ranges.iter().zip(self.connection.follow(commands)?) {
+        for (range, reply) in ranges.iter().zip(self.connection.read_all::<FollowReply>(&commands)?) {
             let Some(reply) = reply else { continue };
             answered = true;
             let before = self.data.length();
@@ -284,7 +280,7 @@ impl<'a, P: CopyObserver> Copier<'a, P> {
     fn stamps_in_pause(&mut self, deadline: Instant) -> Result<Option<Vec<Stamp>>, Failure> {
         let mut before = None;
         // The node asks the heads of the ranges in its own dictionary. That has all earlier ranges once it has the pause.
-        let mut knows_all_ranges = !self.ranges.keys_can_move;
+        let mut knows_all_ranges = false;
         while Instant::now() < deadline {
             if !knows_all_ranges {
                 knows_all_ranges = self.node_knows_pause();
@@ -354,9 +350,11 @@ mod tests {
 
     use bytes::BytesMut;
     use keyval_messages::chain::{Change, Value};
-    use keyval_messages::follow::{FollowPosition, FollowReply};
+    use keyval_messages::follow::FollowPosition;
+    use keyval_messages::status::{NodeCounts, RangeCounts};
     use keyval_resp::{self as resp, Protocol};
     use keyval_types::{Epoch, MeshId, Sequence};
+    use serde_json::json;
 
     use super::*;
 
@@ -390,6 +388,15 @@ mod tests {
                 ["MESH", "PAUSE", _] => {
                     self.applied = if self.pauses == 0 { self.applied.next() } else { self.applied };
                     (self.paused, self.pauses) = (true, self.pauses + 1);
+                }
+                ["MESH", "STATUS"] => {
+                    let paused = json!({"code": "writes-paused", "grave": false, "what": "", "doing": ""});
+                    let status = json!({
+                        "me": {"id": "1", "name": "n1"}, "state": "up", "term": 1, "version": 1, "well": true,
+                        "nodes": NodeCounts::default(), "ranges": RangeCounts::default(),
+                        "problems": Vec::from_iter(self.paused.then_some(paused)),
+                    });
+                    return Reply::bulk(status.to_string());
                 }
                 ["MESH", "RESUME", "BRIEF"] => self.paused = false,
                 ["MESH", "FOLLOW", _, ref place @ ..] => return Reply::bulk(codec::encode(&self.follow(place))),
@@ -447,14 +454,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut data = Data::begin(folder.path(), MeshId(1), 1).unwrap();
         let mut connection = Connection::new(&at, None);
-        Copier::new(
-            &mut connection,
-            &mut data,
-            Ranges { sharded: 1, total: 1, are_named: false, keys_can_move: false },
-            Quiet,
-        )
-        .run()
-        .unwrap();
+        Copier::new(&mut connection, &mut data, Quiet).run().unwrap();
         let keyspace = data.read(RangeId(0)).unwrap();
         assert!(keyspace.peek(b"first").is_some() && keyspace.peek(b"second").is_some(), "{} keys", keyspace.len());
         drop(connection);

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use keyval_engine::keyspace::Keyspace;
 use keyval_storage::archive::{ArchiveError, Database, StoredMesh};
-use keyval_types::{MeshId, RangeId};
+use keyval_types::{MeshId, RangeId, time_text};
 
 use super::Failure;
 use super::folder::Sum;
@@ -169,7 +169,7 @@ fn choose(meshes: &[StoredMesh], wanted: Option<&str>, place: &str) -> Result<St
         _ => format!("RestoreWhichMesh: the database {place} has several meshes; choose one with --mesh ID"),
     };
     let describe = |mesh: &StoredMesh| {
-        let last_write = humantime::format_rfc3339_seconds(mesh.last_write);
+        let last_write = time_text::format_time(mesh.last_write);
         format!("\n  {}  about {} records, last written {last_write}", mesh.id, mesh.rows)
     };
     Err(complaint + &meshes.iter().map(describe).collect::<String>())

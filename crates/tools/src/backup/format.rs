@@ -3,8 +3,6 @@
 use std::path::Path;
 
 use clap::Args;
-use keyval_control::compatibility::Compatibility;
-use keyval_os::output::complain;
 
 use super::input::has_extension;
 use super::{Failure, Server};
@@ -38,25 +36,11 @@ pub enum ExportFormat {
 }
 
 impl ExportOptions {
-    /// The format that a flag names, or else the one that the file's name promises. `compatibility` returns the
-    /// mesh's value, and is called only if the name decides.
+    /// The format that a flag names, or else the one that the file's name promises.
     ///
     /// # Errors
     /// When no flag names a format, and the name promises one that keyval does not write.
-    pub fn format(&self, file: &Path, compatibility: impl FnOnce() -> Compatibility) -> Result<ExportFormat, Failure> {
-        let format = self.format_by_name(file);
-        let has_flag = self.jsonl || self.cbor || self.rdb || self.server.is_some();
-        if has_flag || matches!(format, Ok(ExportFormat::Lines)) || compatibility() >= Compatibility::V0_3 {
-            return format;
-        }
-        complain(format_args!(
-            "warning: {} gets plain JSON Lines, because the mesh keeps the defaults of 0.2; --rdb and --cbor choose another format",
-            file.display()
-        ));
-        Ok(ExportFormat::Lines)
-    }
-
-    fn format_by_name(&self, file: &Path) -> Result<ExportFormat, Failure> {
+    pub fn format(&self, file: &Path) -> Result<ExportFormat, Failure> {
         let refuse = |why: &str| Err(Failure::Input(format!("{}: {why}", file.display())));
         match self {
             Self { jsonl: true, .. } => Ok(ExportFormat::Lines),

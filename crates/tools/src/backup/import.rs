@@ -164,7 +164,7 @@ impl ImportFile<'_> {
         let input = input.reader();
         Ok(match is_cbor {
             true => Box::new((1..).zip(items::Items::new(input, self.max_line))),
-            false => Box::new(lines::Lines::new(keyval_os::text::to_utf8(input)?, self.max_line)),
+            false => Box::new(lines::Lines::new(keyval_os::text::to_utf8(input), self.max_line)),
         })
     }
 }

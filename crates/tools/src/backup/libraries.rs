@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use keyval_client::ClientError;
-use keyval_control::dictionary::scripts::LIBRARIES;
+use keyval_dictionary::scripts::LIBRARIES;
 use keyval_engine::rdb;
 use keyval_messages::client::Reply;
-use keyval_os::output::hexadecimal;
 use serde::{Deserialize, Serialize};
 
 use super::Failure;
@@ -25,7 +24,7 @@ impl Libraries {
 
 impl From<Libraries> for String {
     fn from(libraries: Libraries) -> Self {
-        hexadecimal(&rdb::encode_libraries(&libraries.0))
+        hex::encode(rdb::encode_libraries(&libraries.0))
     }
 }
 

@@ -176,6 +176,9 @@ impl<R: BufRead> Lines<R> {
             if line.is_empty() {
                 check_start(&available[..length]).map_err(io::Error::other)?;
             }
+            if piece.contains(&0) {
+                return Err(io::Error::other(keyval_os::text::NOT_TEXT));
+            }
             if line.len() + piece.len() > self.max_line {
                 return Err(io::Error::other(format!("longer than {} bytes (--max-line)", self.max_line)));
             }
@@ -204,7 +207,7 @@ fn check_start(start: &[u8]) -> Result<(), &'static str> {
         [b'[', rest @ ..] if rest.trim_ascii_start().starts_with(b"{") || matches!(rest, b"\n" | b"\r\n") => {
             Err("this looks like a JSON array; expected one object per line, as `jq -c '.[]'` writes")
         }
-        [] | [b'{' | b'[' | 0xef, ..] => Ok(()),
+        [] | [b'{' | b'[' | 0xef | 0, ..] => Ok(()),
         [0x81..=0x87, ..] => Err("this looks like CBOR; use --cbor"),
         _ => Err(r#"expected one JSON object per line, like {"key":"color","value":"blue"}"#),
     }
@@ -286,6 +289,10 @@ mod tests {
     #[test]
     fn an_endless_line_is_refused() {
         assert_eq!(first_error(b"{".chain(io::repeat(b' '))), (1, "longer than 100000 bytes (--max-line)".into()));
-        assert!(first_error(io::repeat(0)).1.contains("one JSON object"));
+        assert!(first_error(io::repeat(b'x')).1.contains("one JSON object"));
+        assert!(
+            first_error(io::repeat(0)).1.contains("plain UTF-8")
+                && first_error(&b"{\0\"\0"[..]).1.contains("plain UTF-8")
+        );
     }
 }

@@ -35,7 +35,7 @@ pub mod log;
 mod moment;
 mod objects;
 mod permissions;
-mod ranges;
+pub(crate) mod ranges;
 pub(super) mod rdb;
 mod reading;
 mod restore;
@@ -64,7 +64,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Status};
 use keyval_os::clock::wall_ms;
 use keyval_os::output::{complain, say_to};
-use keyval_types::{MeshId, RangeId};
+use keyval_types::{MeshId, RangeId, time_text};
 use serde::Serialize;
 
 use self::connection::Connection;
@@ -214,7 +214,7 @@ impl std::fmt::Display for Done {
 }
 
 fn time(wall_ms: u64) -> impl std::fmt::Display {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(wall_ms))
+    time_text::format_time(UNIX_EPOCH + Duration::from_millis(wall_ms))
 }
 
 /// A progress line on standard error, shown only on a terminal.
@@ -313,7 +313,7 @@ fn capture(
     progress: impl CopyObserver,
 ) -> Result<(Manifest, Duration), Failure> {
     data.include(ranges.total);
-    let cut = Copier::new(connection, data, ranges, progress).run()?;
+    let cut = Copier::new(connection, data, progress).run()?;
     let libraries = Libraries(libraries::fetch(connection)?);
     let state = MeshState::fetch(connection)?.encode();
     Ok((data.finish(folder, cut.wall_ms, libraries, Some(state))?, cut.paused))
@@ -397,8 +397,9 @@ fn describe_mesh(connection: &mut Connection) -> Result<(MeshId, Ranges), Failur
     let mesh = status.mesh.as_ref().and_then(|mesh| u128::from_str_radix(mesh, 16).ok()).map(MeshId);
     let mesh =
         mesh.ok_or_else(|| Failure::Input(format!("the node at {} has not joined a mesh yet", connection.address())))?;
+    ranges::check_level(&status).map_err(Failure::Input)?;
     let map: Map = json(connection, "MAP")?;
-    Ok((mesh, Ranges::of(&status, &map)))
+    Ok((mesh, Ranges::of(&map)))
 }
 
 /// The number of keys in all databases.

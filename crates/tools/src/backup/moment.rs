@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local, LocalResult, NaiveDate, NaiveDateTime, NaiveTime, TimeZone, Utc};
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime, Time};
+use jiff::tz::{AmbiguousOffset, TimeZone};
 use keyval_os::clock::wall_ms;
+use keyval_types::time_text;
 
 const EXPECTED: &str = "expected a time such as \"2026-03-01 14:30\" (local), 2026-03-01T14:30:00Z, 2026-03-01, 14:30, \
                         \"yesterday 18:00\", \"2h ago\", now, or Unix seconds";
@@ -11,26 +14,26 @@ const EXPECTED: &str = "expected a time such as \"2026-03-01 14:30\" (local), 20
 /// Returns Unix milliseconds. A time without a zone is local, as for `date` and `journalctl`. A time
 /// without a date is the last one that has passed.
 pub fn parse(text: &str) -> Result<u64, String> {
-    parse_at(text, wall_ms(), &Local).ok_or_else(|| EXPECTED.into())
+    parse_at(text, wall_ms(), &TimeZone::system()).ok_or_else(|| EXPECTED.into())
 }
 
-fn parse_at(text: &str, now_ms: u64, zone: &impl TimeZone) -> Option<u64> {
+fn parse_at(text: &str, now_ms: u64, zone: &TimeZone) -> Option<u64> {
     // In upper case, M would mean months.
     let text = text.trim().to_ascii_lowercase();
     if text == "now" {
         return Some(now_ms);
     }
     if let Some(span) = text.strip_suffix("ago").or(text.strip_prefix('-')) {
-        return earlier(now_ms, humantime::parse_duration(span.trim()).ok()?);
+        return earlier(now_ms, time_text::parse_duration(span.trim()).ok()?);
     }
     if let Ok(number) = text.trim_start_matches('@').parse::<u64>() {
         return unix_ms(number);
     }
     let absolute = with_offset(&text).or_else(|| match text.strip_suffix("utc").or(text.strip_suffix('z')) {
-        Some(text) => in_zone(text.trim(), now_ms, &Utc),
+        Some(text) => in_zone(text.trim(), now_ms, &TimeZone::UTC),
         None => in_zone(&text, now_ms, zone),
     });
-    absolute.or_else(|| earlier(now_ms, humantime::parse_duration(&text).ok()?))
+    absolute.or_else(|| earlier(now_ms, time_text::parse_duration(&text).ok()?))
 }
 
 fn earlier(now_ms: u64, span: Duration) -> Option<u64> {
@@ -47,60 +50,55 @@ fn unix_ms(number: u64) -> Option<u64> {
 }
 
 fn with_offset(text: &str) -> Option<u64> {
-    let text = text.replacen('t', " ", 1);
-    let formats = ["%Y-%m-%d %H:%M:%S%.f %#z", "%Y-%m-%d %H:%M %#z"];
-    let time = formats.into_iter().find_map(|format| DateTime::parse_from_str(&text, format).ok())?;
-    u64::try_from(time.timestamp_millis()).ok()
+    // `date` prints a space before the offset.
+    let time: Timestamp = text.replace(" +", "+").replace(" -", "-").parse().ok()?;
+    u64::try_from(time.as_millisecond()).ok()
 }
 
-fn in_zone(text: &str, now_ms: u64, zone: &impl TimeZone) -> Option<u64> {
-    let now = zone.timestamp_millis_opt(i64::try_from(now_ms).ok()?).single()?.naive_local();
+fn in_zone(text: &str, now_ms: u64, zone: &TimeZone) -> Option<u64> {
+    let now = zone.to_datetime(Timestamp::from_millisecond(i64::try_from(now_ms).ok()?).ok()?);
     let today = now.date();
     if let Some(time) = time_of_day(text) {
-        let on_today = resolve(today.and_time(time), zone);
+        let on_today = resolve(today.to_datetime(time), zone);
         let is_ahead = on_today.map_or(time > now.time(), |ms| ms > now_ms);
-        return if is_ahead { resolve(today.pred_opt()?.and_time(time), zone) } else { on_today };
+        return if is_ahead { resolve(today.yesterday().ok()?.to_datetime(time), zone) } else { on_today };
     }
     let (date, rest) = match (text.strip_prefix("today"), text.strip_prefix("yesterday")) {
         (Some(rest), _) => (today, rest),
-        (_, Some(rest)) => (today.pred_opt()?, rest),
-        _ => NaiveDate::parse_and_remainder(text, "%Y-%m-%d").ok()?,
+        (_, Some(rest)) => (today.yesterday().ok()?, rest),
+        _ => {
+            let (date, rest) = text.split_at(text.find(['t', ' ']).unwrap_or(text.len()));
+            (Date::strptime("%Y-%m-%d", date).ok()?, rest)
+        }
     };
-    let time = if rest.is_empty() { NaiveTime::MIN } else { time_of_day(rest)? };
-    resolve(date.and_time(time), zone)
+    let time = if rest.is_empty() { Time::midnight() } else { time_of_day(rest)? };
+    resolve(date.to_datetime(time), zone)
 }
 
-fn time_of_day(text: &str) -> Option<NaiveTime> {
+fn time_of_day(text: &str) -> Option<Time> {
     let text = text.trim_start_matches(['t', ' ']);
-    ["%H:%M:%S%.f", "%H:%M"].into_iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok())
+    ["%H:%M:%S%.f", "%H:%M"].into_iter().find_map(|format| Time::strptime(format, text).ok())
 }
 
 /// A local time in Unix milliseconds. None if the clocks skipped it.
-fn resolve(local: NaiveDateTime, zone: &impl TimeZone) -> Option<u64> {
-    let time = match zone.from_local_datetime(&local) {
-        LocalResult::Single(time) => time,
-        // When clocks go back, an hour happens twice. The earlier one is before the event in either
-        // case. `Local` does not order the two, and also offers two for the end of that hour.
-        LocalResult::Ambiguous(one, other) => {
-            let was_shown = |time: &DateTime<_>| zone.from_utc_datetime(&time.naive_utc()).naive_local() == local;
-            [one, other].into_iter().filter(was_shown).min()?
-        }
-        LocalResult::None => return None,
-    };
-    u64::try_from(time.timestamp_millis()).ok()
+fn resolve(local: DateTime, zone: &TimeZone) -> Option<u64> {
+    let time = zone.to_ambiguous_timestamp(local);
+    if matches!(time.offset(), AmbiguousOffset::Gap { .. }) {
+        return None;
+    }
+    // When clocks go back, an hour happens twice. The earlier one is before the event in either case.
+    u64::try_from(time.earlier().ok()?.as_millisecond()).ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use chrono::FixedOffset;
-
     use super::*;
 
     /// 2026-03-01T12:00:00Z.
     const NOW_MS: u64 = 1_772_366_400_000;
 
     fn minutes_ago(text: &str) -> Option<u64> {
-        parse_at(text, NOW_MS, &FixedOffset::east_opt(3600).unwrap()).map(|ms| (NOW_MS - ms) / 60_000)
+        parse_at(text, NOW_MS, &TimeZone::fixed(jiff::tz::offset(1))).map(|ms| (NOW_MS - ms) / 60_000)
     }
 
     #[test]

@@ -1,11 +1,8 @@
 //! The ranges of a mesh, and which database each belongs to.
 
-use bytes::Bytes;
 use keyval_engine::commands::groups::MAX_GROUPS;
-use keyval_engine::keyspace::readers;
-use keyval_messages::follow::{FollowPosition, follow_command};
 use keyval_messages::status::{Map, Status};
-use keyval_types::{Database, FeatureLevel, RangeId, Sequence};
+use keyval_types::{Database, FeatureLevel, RangeId};
 
 /// The most ranges that follow the sharded ones: one for each pinned database, and then one for each key group.
 pub const MAX_UNSHARDED: usize = Database::COUNT + MAX_GROUPS;
@@ -16,30 +13,23 @@ pub struct Ranges {
     pub sharded: usize,
     /// A lower bound, without the ranges of key groups. `MESH STAMPS` reveals those.
     pub total: usize,
-    /// Whether every node accepts `MESH FOLLOW range:N`. Older ones need a slot.
-    pub are_named: bool,
-    /// Whether the feature level allows key groups, which the commander may create at any time. `MESH FOLLOW` then states its level.
-    pub keys_can_move: bool,
 }
 
 impl Ranges {
-    pub fn of(status: &Status, map: &Map) -> Self {
-        let level = status.feature_level.as_ref().map_or(FeatureLevel::BASE, |level| FeatureLevel(level.committed));
-        let are_named = level >= FeatureLevel::TRANSACTIONS || !map.databases.is_empty();
-        let keys_can_move = level >= FeatureLevel::KEY_GROUPS;
-        Self { sharded: map.ranges, total: map.ranges + map.databases.len(), are_named, keys_can_move }
+    pub fn of(map: &Map) -> Self {
+        Self { sharded: map.ranges, total: map.ranges + map.databases.len() }
     }
+}
 
-    /// The `MESH FOLLOW` command for a range. See [`follow_command`].
-    pub fn follow(self, range: RangeId, place: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
-        let mut command = follow_command(range.slots(self.sharded).0, place, last);
-        if self.keys_can_move {
-            command[2] = readers::range_name(range);
-        } else if self.are_named {
-            command[2] = format!("range:{range}").into();
-        }
-        command
+/// Checks that this build's tools can copy from a mesh, whose nodes are of the previous release or later.
+pub fn check_level(status: &Status) -> Result<(), String> {
+    let level = status.feature_level.as_ref().map_or(FeatureLevel::BASE, |level| FeatureLevel(level.supported));
+    if level < FeatureLevel::OLDEST_LIVE {
+        return Err(
+            "this node is of a release before 0.7.0; use the keyval of that release, or upgrade the mesh".into()
+        );
     }
+    Ok(())
 }
 
 /// The database that a range belongs to, in a mesh of `sharded` sharded ranges. Key groups belong to database 0.

@@ -10,12 +10,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use keyval_client::ClientError;
-use keyval_control::groups::KeyLayout;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::status::Status;
+use keyval_messages::status::{KeyLayout, Map};
 use keyval_os::output::complain;
 use keyval_types::{Database, MeshId, RangeId};
-use serde::Deserialize;
 
 use super::connection::{Connection, is_denied};
 use super::copying::Copier;
@@ -23,6 +22,7 @@ use super::folder::{Data, FolderError};
 use super::ranges::{Ranges, database_of};
 use super::{Failure, ProgressLine, describe_mesh, json, temporary_folder};
 use keyval_engine::intents;
+use keyval_messages::follow::{FollowReply, follow_command};
 
 /// How long an export waits for a range's pending cross-range transactions to finish, and the pause between its checks.
 const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,41 +44,20 @@ pub struct MeshReader {
 enum Origin {
     /// A copy as of one instant.
     Cut(Data),
-    /// The mesh, whose feature level allows no key to move.
-    FixedMesh,
     /// The mesh, which must keep this layout.
     SettledMesh(KeyLayout),
 }
 
-/// What an export needs of `MESH MAP` besides the released fields.
-#[derive(Deserialize)]
-struct GroupMap {
-    #[serde(default)]
-    groups: Vec<GroupRange>,
-    #[serde(default)]
-    spare_ranges: Vec<usize>,
-    /// Absent in replies of release 0.3.0.
-    layout: Option<KeyLayout>,
-}
-
-#[derive(Deserialize)]
-struct GroupRange {
-    range: usize,
-}
-
 impl MeshReader {
-    /// Looks up the ranges, and copies them if keys can move between them and the user may take a cut.
+    /// Looks up the ranges, and copies them if the user may take a cut.
     pub fn open(connection: &mut Connection) -> Result<Self, Failure> {
         let (mesh, ranges) = describe_mesh(connection)?;
-        if !ranges.keys_can_move {
-            return Ok(Self { ranges, origin: Origin::FixedMesh });
-        }
         if let Some(denial) = denial_of_cut(connection) {
             return Self::open_without_cut(connection, &denial);
         }
         let mut data = unnamed_data(mesh, ranges)?;
         data.include(ranges.total);
-        Copier::new(connection, &mut data, ranges, ProgressLine::new(ranges.total, "copying")).run()?;
+        Copier::new(connection, &mut data, ProgressLine::new(ranges.total, "copying")).run()?;
         Ok(Self { ranges: Ranges { total: data.ranges(), ..ranges }, origin: Origin::Cut(data) })
     }
 
@@ -87,21 +66,20 @@ impl MeshReader {
             "warning: {denial}, so each range is read at a different time; for a snapshot of one instant, {GRANT_ADVICE}"
         ));
         let started = Instant::now();
-        let (map, layout) = loop {
-            let map: GroupMap = json(connection, "MAP")?;
-            match map.layout {
-                None => return Err(without_cut("this node cannot tell whether keys move", "upgrade it")),
-                Some(layout) if !layout.moving => break (map, layout),
-                Some(_) if started.elapsed() > MOVE_TIMEOUT => {
-                    return Err(without_cut("keys have been moving between ranges for a minute", "try again later"));
-                }
-                Some(_) => thread::sleep(MOVE_POLL), // polling interval
+        let map = loop {
+            let map: Map = json(connection, "MAP")?;
+            if !map.layout.moving {
+                break map;
             }
+            if started.elapsed() > MOVE_TIMEOUT {
+                return Err(without_cut("keys have been moving between ranges for a minute", "try again later"));
+            }
+            thread::sleep(MOVE_POLL); // polling interval
         };
         let (_, ranges) = describe_mesh(connection)?;
         let group_ranges = map.groups.iter().map(|group| group.range).chain(map.spare_ranges);
-        let total = group_ranges.map(|range| range + 1).fold(ranges.total, usize::max);
-        Ok(Self { ranges: Ranges { total, ..ranges }, origin: Origin::SettledMesh(layout) })
+        let total = group_ranges.map(|range| usize::from(range) + 1).fold(ranges.total, usize::max);
+        Ok(Self { ranges: Ranges { total, ..ranges }, origin: Origin::SettledMesh(map.layout) })
     }
 
     /// The number of ranges.
@@ -113,7 +91,7 @@ impl MeshReader {
     pub fn read(&self, connection: &mut Connection, range: RangeId) -> Result<(Database, Keyspace), Failure> {
         let keyspace = match &self.origin {
             Origin::Cut(data) => data.read(range)?,
-            Origin::FixedMesh | Origin::SettledMesh(_) => fetch(connection, range, self.ranges)?,
+            Origin::SettledMesh(_) => fetch(connection, range)?,
         };
         Ok((database_of(range, self.ranges.sharded), keyspace))
     }
@@ -121,9 +99,6 @@ impl MeshReader {
     /// Fails if keys may have moved between the ranges that were read.
     pub fn finish(self, connection: &mut Connection) -> Result<(), Failure> {
         match self.origin {
-            Origin::FixedMesh if describe_mesh(connection)?.1.keys_can_move => Err(Failure::Input(
-                "the mesh completed an upgrade during the export, so keys may have moved; run the command again".into(),
-            )),
             Origin::SettledMesh(layout) if !has_layout(connection, layout)? => Err(without_cut(
                 "keys may have moved between ranges during the export, so it may lack some or have them twice",
                 "run the command again",
@@ -143,8 +118,8 @@ fn denial_of_cut(connection: &mut Connection) -> Option<ClientError> {
 /// Whether the mesh still has this layout. A node without a commander may have missed a change.
 fn has_layout(connection: &mut Connection, layout: KeyLayout) -> Result<bool, Failure> {
     let status: Status = json(connection, "STATUS")?;
-    let map: GroupMap = json(connection, "MAP")?;
-    Ok(status.commander.is_some() && map.layout == Some(layout))
+    let map: Map = json(connection, "MAP")?;
+    Ok(status.commander.is_some() && map.layout == layout)
 }
 
 fn without_cut(problem: &str, advice: &str) -> Failure {
@@ -159,14 +134,14 @@ pub fn unnamed_data(mesh: MeshId, ranges: Ranges) -> Result<Data, FolderError> {
 }
 
 /// Reads a range as of a single write, including every cross-range transaction that was acknowledged before the call.
-fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<Keyspace, Failure> {
+fn fetch(connection: &mut Connection, range: RangeId) -> Result<Keyspace, Failure> {
     let (mut keyspace, mut place) = (Keyspace::new(), None);
     // The cross-range transactions that were pending when the range was first fully read, and when that was. The loop waits for
     // them.
     let mut first = None;
     loop {
-        let question = ranges.follow(range, place.as_ref(), None);
-        let Some(reply) = connection.follow(vec![question])?.pop().flatten() else { continue };
+        let question = follow_command(range, place.as_ref(), None);
+        let Some(reply) = connection.read_all::<FollowReply>(&[question])?.pop().flatten() else { continue };
         if reply.anew {
             keyspace = Keyspace::new();
         }

@@ -5,7 +5,7 @@ mod damaged_backups;
 mod live_mesh;
 
 use clap::{ArgGroup, Args};
-use keyval_control::backups::describe_span;
+use keyval_dictionary::backups::describe_span;
 use keyval_os::clock::wall_ms;
 use keyval_os::output::complain;
 

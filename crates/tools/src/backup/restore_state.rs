@@ -199,7 +199,11 @@ fn find_steps(
             return Err(Failure::BadReply("ACL WHOAMI".into()));
         };
         let has_node_password = wanted.settings.as_ref().is_some_and(|report| report.default_has_node_password);
-        users::add_users(&mut steps, users, existing, &login, has_node_password);
+        let users = match wanted.compatibility().is_some_and(|release| release.has_former_categories()) {
+            true => users.iter().map(users::pin_search_permissions).collect::<Result<_, _>>()?,
+            false => users.clone(),
+        };
+        users::add_users(&mut steps, &users, existing, &login, has_node_password);
     }
     Ok(steps)
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use keyval_client::ClientError;
 use keyval_control::backups::FullStatus;
+use keyval_dictionary::compatibility::Compatibility;
 use keyval_dispatch::mesh::SettingsReport;
 use keyval_messages::client::Reply;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,14 @@ pub struct MeshState {
     pub indexes: Vec<IndexDefinition>,
     /// Why any of these are missing.
     pub warnings: Vec<String>,
+}
+
+impl MeshState {
+    /// The release whose defaults the mesh used. None if the backup has no settings.
+    pub fn compatibility(&self) -> Option<Compatibility> {
+        self.settings.as_ref()?;
+        self.compatibility.as_deref().map_or(Some(Compatibility::V0_3), |name| name.parse().ok())
+    }
 }
 
 /// A [`MeshState`] in a manifest. It is decoded only when it is needed, so that damage to it does not block a restore of the keys.

@@ -1,7 +1,8 @@
 //! The lines of `keyval ctl status` about the memory, the backups and the mirrors.
 
 use indicatif::HumanBytes;
-use keyval_control::backups::{Attempt, BackupStatus, Completed, FullStatus, describe_span, describe_time};
+use keyval_control::backups::{BackupStatus, FullStatus};
+use keyval_dictionary::backups::{Attempt, Completed, describe_span, describe_time};
 
 use super::render;
 use keyval_os::output::escape_field;

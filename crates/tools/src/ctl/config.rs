@@ -5,13 +5,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use keyval_client::{Client, ClientError};
-use keyval_control::compatibility::Compatibility;
-use keyval_control::operations::READ_ONLY;
 use keyval_control::ownership::CHANGEABLE;
+use keyval_dictionary::operations::READ_ONLY;
 use keyval_messages::client::Reply;
 use keyval_messages::status::OrderDone;
 use keyval_os::output::{complain, say_to, table};
-use keyval_settings::{AllSettings, Scope, keys, park_for_failover};
+use keyval_settings::{Scope, Settings, keys, park_for_failover};
+use keyval_types::time_text;
 
 use super::{POLL_INTERVAL, Session, render, to_json};
 use crate::mesh_settings;
@@ -31,7 +31,7 @@ const WAIT_MARGIN: Duration = Duration::from_secs(30);
 /// Prints the settings that match a pattern, or else the mesh-wide ones.
 pub(super) fn get(session: &mut Session<'_>, pattern: Option<&str>) -> Result<bool, ClientError> {
     let mesh_wide = keys().iter().filter(|key| key.scope != Scope::Node).map(|key| key.name);
-    let patterns = pattern.map_or_else(|| mesh_wide.chain([Compatibility::KEY]).collect(), |pattern| vec![pattern]);
+    let patterns = pattern.map_or_else(|| mesh_wide.collect(), |pattern| vec![pattern]);
     let values = fetch(session.client, &patterns)?;
     if values.is_empty() {
         let pattern = pattern.unwrap_or("*");
@@ -72,7 +72,7 @@ pub(super) fn set(session: &mut Session<'_>, key: &str, value: &str, waits: bool
 
 /// Changes a node setting for all nodes, as `CONFIG SET` does.
 fn set_parameter(session: &mut Session<'_>, key: &str, parameter: &str, value: &str) -> Result<bool, ClientError> {
-    let mut settings = AllSettings::default();
+    let mut settings = Settings::default();
     settings.set(key, value).map_err(|why| ClientError::Refused(format!("{key}: {why}")))?;
     let shown =
         settings.entries().into_iter().find(|(name, _)| *name == key).map(|(_, value)| value).unwrap_or_default();
@@ -88,7 +88,7 @@ fn set_parameter(session: &mut Session<'_>, key: &str, parameter: &str, value: &
 
 /// Warns if the asked node's `client.park` has not followed the failure timeout, because it is set or the mesh keeps an old default.
 fn warn_of_short_park(client: &mut Client, failure_timeout: &str) {
-    let duration = |text: &str| humantime::parse_duration(text).ok();
+    let duration = |text: &str| time_text::parse_duration(text).ok();
     let Some(park) = mesh_settings::value(client, PARK) else { return };
     let needed = duration(failure_timeout).map(park_for_failover);
     if duration(&park).zip(needed).is_some_and(|(park, needed)| park < needed) {
@@ -101,7 +101,7 @@ fn warn_of_short_park(client: &mut Client, failure_timeout: &str) {
 
 /// How long to wait for a change from this failure timeout. Its leases last four timeouts, plus the clock drift.
 fn wait_limit(old_timeout: Option<&str>) -> Duration {
-    let old_timeout = old_timeout.and_then(|text| humantime::parse_duration(text).ok()).unwrap_or_default();
+    let old_timeout = old_timeout.and_then(|text| time_text::parse_duration(text).ok()).unwrap_or_default();
     old_timeout.saturating_mul(8).saturating_add(WAIT_MARGIN)
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use keyval_client::ClientError;
-use keyval_control::groups::{GroupReport, GroupsReport};
+use keyval_dictionary::groups::{GroupReport, GroupsReport};
 use keyval_engine::commands::groups::PIN_GROUP;
 use keyval_messages::client::Reply;
 use keyval_messages::status::OrderDone;
@@ -238,7 +238,7 @@ fn row(group: &GroupReport) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use keyval_control::groups::MoveProgress;
+    use keyval_dictionary::groups::MoveProgress;
 
     use super::*;
 

@@ -3,8 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use keyval_client::ClientError;
-use keyval_control::incidents::{IncidentDetails, IncidentList, IncidentStatus, Kind, State, span};
+use keyval_dictionary::incidents::{IncidentDetails, IncidentList, IncidentStatus, Kind, State, span};
 use keyval_os::output::escape_field;
+use keyval_types::time_text;
 
 use super::{Session, render};
 use keyval_messages::node::report::Worst;
@@ -52,7 +53,7 @@ fn details(IncidentDetails { incident, events, missed }: &IncidentDetails) -> St
 }
 
 fn heading(incident: &IncidentStatus) -> String {
-    let began = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(incident.began_ms));
+    let began = time_text::format_time(SystemTime::UNIX_EPOCH + Duration::from_millis(incident.began_ms));
     let kind = if incident.kind == Kind::Failure { "failure" } else { "change " };
     let duration = span(incident.duration_ms);
     let state = match incident.state {

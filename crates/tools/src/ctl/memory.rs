@@ -2,7 +2,7 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use keyval_client::ClientError;
-use keyval_control::memory_rules::{MemoryReport, ScopeReport};
+use keyval_dictionary::memory_rules::{MemoryReport, ScopeReport};
 use keyval_os::output::{escape_field, table};
 
 use super::Session;

@@ -5,7 +5,6 @@
 
 mod archives;
 mod backup_status;
-mod compatibility;
 mod config;
 mod confirm;
 mod groups;
@@ -33,7 +32,6 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use keyval_client::{Client, ClientError, TlsArguments};
 use keyval_control::backups::FullStatus;
-use keyval_control::compatibility::Compatibility;
 use keyval_messages::status::{Explanation, Location, OrderDone, Verification, WatchReply};
 use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
@@ -42,7 +40,7 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::ready::obstacles as readiness_obstacles;
 use super::backup::{self, ExportFormat, Failure, Target};
 use confirm::Removal;
-use placement::{FullMap, Grouped};
+use placement::Grouped;
 
 /// The reply timeout: longer than any administrative command takes to reach the commander and be committed.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,7 +96,7 @@ enum Config {
     },
     /// Change a mesh-wide setting, overriding the nodes' own settings.
     Set {
-        /// archive.wait_for_members, compatibility, databases.pin_zero, failure_timeout, node_expiry, placement.spread,
+        /// archive.wait_for_members, databases.pin_zero, failure_timeout, node_expiry, placement.spread,
         /// replication.factor, replication.min_copies, replication.on_total_loss, replication.read_any or replication.repair_after.
         /// Also read_only, memory.max, memory.policy, memory.compress, recovery.keep_flushed, and the keys of backup but its target;
         /// for compress, keep_flushed and backup, the value "default" returns to the nodes' own.
@@ -199,9 +197,6 @@ enum Verb {
     /// Show or change mesh-wide settings.
     #[command(subcommand)]
     Config(Config),
-    /// Show or change the release whose defaults the mesh uses, and list what that changes. An upgraded mesh keeps its defaults
-    /// until then.
-    Compatibility(compatibility::Options),
     /// List or change the key groups: keys of database 0 that work together, and so live in one range.
     #[command(subcommand)]
     Group(groups::Action),
@@ -349,7 +344,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
             say_to(asked.output, if asked.json { to_json(&roster) } else { roster.render() });
             Ok(true)
         }
-        Verb::Map => asked.query(&["MESH", "MAP"], placement::map, FullMap::is_served),
+        Verb::Map => asked.query(&["MESH", "MAP"], placement::map, placement::is_served),
         Verb::Locate { key } => {
             asked.query(&["MESH", "LOCATE", key], placement::location, |found: &Grouped<Location>| found.reply.served)
         }
@@ -394,11 +389,6 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Config(Config::Set { key, value, wait }) if key == groups::PIN_ZERO => {
             groups::pin(&mut asked, &keyval_settings::normalize(key, value), wait)
         }
-        Verb::Compatibility(options) => compatibility::run(&mut asked, options),
-        Verb::Config(Config::Set { key, value, .. }) if key == Compatibility::KEY => {
-            let release = Some(value.parse().map_err(Failure::Input)?);
-            compatibility::run(&mut asked, &compatibility::Options { release, yes: false })
-        }
         Verb::Config(Config::Set { key, value, wait }) => {
             config::set(&mut asked, key, &keyval_settings::normalize(key, value), !wait.no_wait)
         }
@@ -433,7 +423,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
             return backup::back_up(at, password, target, json, asked.output).map(|()| true);
         }
         Verb::Export { file, options } => {
-            let exported = match options.format(file, || crate::mesh_settings::compatibility(asked.client))? {
+            let exported = match options.format(file)? {
                 ExportFormat::Rdb(server) => backup::export_rdb(at, password, file, server, json, asked.output),
                 ExportFormat::Cbor => backup::export(at, password, file, true, json, asked.output),
                 ExportFormat::Lines => backup::export(at, password, file, false, json, asked.output),

@@ -1,27 +1,14 @@
 //! `keyval ctl nodes`: the roster, with each node's share of the data and of the traffic as the commander knows it.
 
-use std::collections::BTreeMap;
-
 use keyval_client::{Client, ClientError};
-use keyval_control::groups::{GroupsReport, NodeShare};
-use keyval_control::spread::ShardCounts;
+use keyval_dictionary::groups::{GroupsReport, NodeShare};
+use keyval_messages::status::ShardCounts;
 use keyval_messages::status::{FeatureLevelStatus, NodeStatus, Nodes};
 use keyval_os::output::table;
-use keyval_types::FeatureLevel;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::reports::{header, size};
 use super::{groups, render};
-
-/// The reply to `MESH NODES`.
-#[derive(Debug, Deserialize)]
-pub(super) struct Listing {
-    #[serde(flatten)]
-    nodes: Nodes,
-    /// By node id. Empty before release 0.4.0.
-    #[serde(default)]
-    shards: BTreeMap<String, ShardCounts>,
-}
 
 /// [`Nodes`], with figures beside the fields of each node.
 #[derive(Debug, Serialize)]
@@ -43,20 +30,18 @@ struct Node<'a> {
 }
 
 /// The roster and the commander's figures. The figures may be missing, because the roster is most needed while the commander is down.
-pub(super) fn fetch(client: &mut Client) -> Result<(Listing, GroupsReport), ClientError> {
-    let listing: Listing = client.json(&["MESH", "NODES"])?;
-    let has_figures =
-        listing.nodes.feature_level.as_ref().is_some_and(|level| level.committed >= FeatureLevel::KEY_GROUPS.0);
-    let report = if has_figures { client.json(&groups::LIST).unwrap_or_default() } else { GroupsReport::default() };
+pub(super) fn fetch(client: &mut Client) -> Result<(Nodes, GroupsReport), ClientError> {
+    let listing: Nodes = client.json(&["MESH", "NODES"])?;
+    let report = client.json(&groups::LIST).unwrap_or_default();
     Ok((listing, report))
 }
 
 impl<'a> Roster<'a> {
-    pub fn new(Listing { nodes, shards }: &'a Listing, report: &'a GroupsReport) -> Self {
+    pub fn new(nodes: &'a Nodes, report: &'a GroupsReport) -> Self {
         let node = |status: &'a NodeStatus| Node {
             status,
             share: report.nodes.get(&status.id),
-            shards: shards.get(&status.id),
+            shards: nodes.shards.get(&status.id),
         };
         Self {
             version: nodes.version,

@@ -1,6 +1,6 @@
 //! `keyval ctl map`, `locate` and `explain`, whose replies name key groups beside the fields of `messages::status`.
 
-use keyval_messages::status::{Location, Map, ReplicaStatus};
+use keyval_messages::status::{Location, Map, ShardRanges};
 use keyval_os::output::{escape_field, table};
 use serde::{Deserialize, Serialize};
 
@@ -15,43 +15,14 @@ pub(super) struct Grouped<T> {
     group: Option<serde_json::Value>,
 }
 
-/// The reply to `MESH MAP`.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct FullMap {
-    #[serde(flatten)]
-    map: Map,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    groups: Vec<GroupRange>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    spare_ranges: Vec<u16>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    shards: Vec<ShardRanges>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct ShardRanges {
-    id: u16,
-    ranges: Vec<u16>,
-    holders: Vec<ReplicaStatus>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct GroupRange {
-    name: String,
-    range: u16,
-    served: bool,
-    holders: Vec<ReplicaStatus>,
-}
-
-impl FullMap {
-    /// Whether all slots and key groups are served.
-    pub fn is_served(&self) -> bool {
-        self.map.runs.iter().all(|run| run.served) && self.groups.iter().all(|group| group.served)
-    }
+/// Whether all slots and key groups are served.
+pub(super) fn is_served(map: &Map) -> bool {
+    map.runs.iter().all(|run| run.served) && map.groups.iter().all(|group| group.served)
 }
 
 /// `keyval ctl map`.
-pub(super) fn map(FullMap { map, groups, spare_ranges, shards }: &FullMap) -> String {
+pub(super) fn map(map: &Map) -> String {
+    let Map { groups, spare_ranges, shards, .. } = map;
     let mut map = map.clone();
     map.databases.retain(|pinned| !spare_ranges.contains(&pinned.range));
     let mut rows = render::map_rows(&map);
@@ -97,11 +68,11 @@ mod tests {
             "databases":[{"database":0,"range":31,"served":true,"holders":[]}],
             "groups":[{"name":"jobs","range":33,"served":false,"holders":[]}],"spare_ranges":[31,32],
             "shards":[{"id":4,"ranges":[4,6,8],"holders":[]}]}"#;
-        let reply: FullMap = serde_json::from_str(json).unwrap();
+        let reply: Map = serde_json::from_str(json).unwrap();
         let text = map(&reply);
         assert!(text.contains("group jobs  33") && text.ends_with("range 31, 32") && !text.contains("db 0"), "{text}");
         assert!(text.lines().any(|line| line.split_whitespace().eq(["4", "3", "none"])), "{text}");
-        assert!(!reply.is_served());
+        assert!(!is_served(&reply));
     }
 
     #[test]

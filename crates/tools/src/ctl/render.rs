@@ -8,6 +8,7 @@ use keyval_messages::status::{
     RangeComparison, ReplicaComparison, ReplicaStatus, Run, Status, TlsStatus, Verification,
 };
 use keyval_os::output::table;
+use keyval_types::time_text;
 
 /// `keyval ctl status`.
 pub(super) fn status(status: &Status, shards: Option<&ShardsStatus>) -> String {
@@ -51,7 +52,7 @@ pub(super) fn status(status: &Status, shards: Option<&ShardsStatus>) -> String {
 }
 
 fn tls(TlsStatus { mode, expires_at }: &TlsStatus) -> String {
-    let expiry = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_secs(*expires_at));
+    let expiry = time_text::format_time(SystemTime::UNIX_EPOCH + Duration::from_secs(*expires_at));
     format!("tls        {mode}; this node's certificate expires at {expiry}")
 }
 
@@ -220,7 +221,7 @@ pub(super) fn explanation(explanation: &Explanation) -> String {
 /// A line of `keyval ctl watch`.
 pub(super) fn event(event: &EventStatus) -> String {
     let when = SystemTime::UNIX_EPOCH + Duration::from_millis(event.wall_ms);
-    let when = humantime::format_rfc3339_millis(when);
+    let when = time_text::format_time_ms(when);
     let local = if event.local { " (known to this node only)" } else { "" };
     format!("{when}  term {}  version {}  {}: {}{local}", event.term, event.version, event.kind, event.text)
 }
@@ -289,11 +290,11 @@ mod tests {
         let rows = map_rows(&Map {
             version: 1,
             ranges: 3,
-            databases: Vec::new(),
             runs: vec![
                 run((0, 31), (0, 1), true, vec![holder("n1", "serving"), holder("n2", "loading")]),
                 run((32, 47), (2, 2), false, Vec::new()),
             ],
+            ..Map::default()
         });
         assert_eq!(
             table(&rows),

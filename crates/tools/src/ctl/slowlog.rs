@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use clap::Args;
 use keyval_client::ClientError;
-use keyval_control::backups::describe_time;
+use keyval_dictionary::backups::describe_time;
 use keyval_dispatch::mesh::MAX_REPORT_ENTRIES;
 use keyval_messages::activity::{Reports, SlowCommand};
 use keyval_messages::node::traces::TracedCommand;

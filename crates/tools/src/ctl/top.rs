@@ -8,6 +8,7 @@ use clap::Args;
 use keyval_client::{Client, ClientError};
 use keyval_messages::activity::{Activity, LatencyBucket, NodeReport, Reports};
 use keyval_os::output::{escape_controls, table};
+use keyval_types::time_text;
 use serde::Serialize;
 
 use super::reports::{Missing, header, size};
@@ -27,7 +28,7 @@ pub(super) struct Options {
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    let interval = seconds.or_else(|| humantime::parse_duration(text).ok());
+    let interval = seconds.or_else(|| time_text::parse_duration(text).ok());
     let allowed = Duration::from_millis(100)..=Duration::from_secs(3600);
     interval.filter(|interval| allowed.contains(interval)).ok_or_else(|| "expected a duration from 100ms to 1h".into())
 }
@@ -98,7 +99,7 @@ impl Sample {
     }
 
     fn render(&self) -> String {
-        let time = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(self.wall_ms));
+        let time = time_text::format_time(SystemTime::UNIX_EPOCH + Duration::from_millis(self.wall_ms));
         let total: f64 = self.nodes.iter().map(|node| node.commands_per_second).sum();
         let mut rows = vec![header("node cmd/s err/s hits p50 p99 clients keys memory cpu in/s out/s")];
         rows.extend(self.nodes.iter().map(Rates::row));

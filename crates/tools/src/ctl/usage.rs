@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use keyval_client::ClientError;
-use keyval_control::backups::describe_time;
+use keyval_dictionary::backups::describe_time;
 use keyval_dispatch::mesh::MAX_REPORT_ENTRIES;
 use keyval_messages::node::usage::{ListedPrefix, Load, MissingNode, PrefixReport, Traffic};
 use keyval_os::output::{escape_field, say_to};

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use chrono::{DateTime, Datelike, Days, Utc};
 use keyval_tls::NodeFiles;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -39,9 +38,11 @@ impl Names {
     pub fn read(path: &Path) -> Result<Self, String> {
         let unreadable = |error: &dyn std::error::Error| format!("cannot read {}: {error}", path.display());
         let der = CertificateDer::from_pem_file(path).map_err(|error| unreadable(&error))?;
-        let fields = Certificate::from_der(&der).map_err(|error| unreadable(&error))?.tbs_certificate;
+        let certificate = Certificate::from_der(&der).map_err(|error| unreadable(&error))?;
         let mut names = Self::loopback();
-        if let Some((_, listed)) = fields.get::<SubjectAltName>().map_err(|error| unreadable(&error))? {
+        if let Some((_, listed)) =
+            certificate.tbs_certificate().get_extension::<SubjectAltName>().map_err(|error| unreadable(&error))?
+        {
             names.0.extend(listed.0.iter().filter_map(name_as_text));
         }
         Ok(names)
@@ -128,11 +129,10 @@ impl Authority {
 
 /// The validity begins a day ago, for hosts whose clocks are behind.
 fn parameters(common_name: &str, days: u64) -> CertificateParams {
-    let now = DateTime::<Utc>::from(SystemTime::now());
-    let date = |time: DateTime<Utc>| rcgen::date_time_ymd(time.year(), time.month() as u8, time.day() as u8);
+    let now = SystemTime::now();
     let mut parameters = CertificateParams::default();
-    parameters.not_before = date(now - Days::new(1));
-    parameters.not_after = date(now + Days::new(days));
+    parameters.not_before = (now - Duration::from_secs(86_400)).into();
+    parameters.not_after = (now + Duration::from_secs(days * 86_400)).into();
     // The default is derived from the key, which a renewal keeps.
     parameters.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
     parameters.distinguished_name = DistinguishedName::new();

@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use keyval_os::files;
-use keyval_settings::{AllSettings, Sources};
+use keyval_settings::{Settings, Sources};
 use tempfile::TempDir;
 
 use super::certificates::Names;
@@ -112,7 +112,7 @@ impl Directory {
     }
 
     /// The host's settings, without this process's environment.
-    pub fn settings_of(&self, host: &Host) -> Result<AllSettings, String> {
+    pub fn settings_of(&self, host: &Host) -> Result<Settings, String> {
         let file = Some(self.path(host.file(file::SETTINGS)));
         let sources = Sources { file, environment: Some(Vec::new()), flags: Vec::new() };
         keyval_settings::load_with_warnings(&sources, &mut Vec::new()).map_err(|error| error.to_string())

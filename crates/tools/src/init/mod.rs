@@ -16,7 +16,8 @@ mod settings;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use keyval_os::output::{complain, hexadecimal, print_file};
+use keyval_os::output::{complain, print_file};
+use keyval_types::time_text;
 
 use self::certificates::{Authority, Names};
 use self::directory::{Directory, Staging, file};
@@ -65,7 +66,8 @@ pub struct Arguments {
     check: bool,
     /// How long --check waits.
     #[arg(long, value_name = "DURATION", default_value = "2m", conflicts_with_all = ["hosts", "add", "replace", "remove", "renew", "commands", "retire"])]
-    wait: humantime::Duration,
+    #[arg(value_parser = time_text::parse_duration)]
+    wait: std::time::Duration,
     /// The rack or availability zone of each host, in the same order.
     #[arg(long, value_name = "ZONE,...", value_delimiter = ',', conflicts_with_all = ["remove", "renew", "commands", "check", "retire"])]
     zones: Vec<String>,
@@ -108,7 +110,7 @@ struct Choices {
 pub fn run(arguments: &Arguments) -> Result<(), String> {
     let directory = Directory::at(&arguments.directory)?;
     let text = if arguments.check {
-        check::run(&directory, arguments.wait.into())?
+        check::run(&directory, arguments.wait)?
     } else if arguments.renew {
         renew(&directory, &arguments.aliases)?
     } else if arguments.commands {
@@ -347,7 +349,7 @@ impl NewHosts<'_> {
 }
 
 fn random_secret() -> String {
-    hexadecimal(&rand::random::<[u8; 32]>())
+    hex::encode(rand::random::<[u8; 32]>())
 }
 
 fn warn_of_gaps(report: &Report, hosts: &[Host]) {

@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path};
 
-use keyval_settings::AllSettings;
+use keyval_settings::Settings;
 
 /// The unit may write below these.
 const WRITABLE: [&str; 3] = ["/var/lib/keyval", "/var/backups/keyval", "/run/keyval"];
@@ -11,7 +11,7 @@ const WRITABLE: [&str; 3] = ["/var/lib/keyval", "/var/backups/keyval", "/run/key
 const HIDDEN: [&str; 8] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc", "/sys"];
 
 /// The folders that the installer must create and make writable, one per line. None if the unit needs no further ones.
-pub(super) fn further_paths(settings: &AllSettings) -> Result<Option<String>, String> {
+pub(super) fn further_paths(settings: &Settings) -> Result<Option<String>, String> {
     let is_local = |target: &&Path| !target.to_string_lossy().contains("://");
     let written = [
         ("node.data_dir", Some(settings.node.data_dir.as_path())),

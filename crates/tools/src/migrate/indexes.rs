@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keyval_client::command;
-use keyval_engine::documents::parse_definition;
+use keyval_engine::documents::is_valid_path;
 use keyval_messages::client::Reply;
 use keyval_types::Database;
 
@@ -130,7 +130,9 @@ fn rebuild(name: Bytes, info: &Reply) -> Result<Vec<Bytes>, String> {
     for field in value_of(info, "attributes").into_iter().flat_map(elements) {
         arguments.extend(rebuild_field(field).ok_or("FT.INFO does not describe one of its fields")?);
     }
-    parse_definition(&arguments).map(|definition| definition.to_arguments()).map_err(|error| error.to_string())
+    keyval_search::Definition::parse(&arguments, &is_valid_path)
+        .map(|definition| definition.to_arguments())
+        .map_err(|error| error.to_string())
 }
 
 fn rebuild_field(field: &Reply) -> Option<Vec<Bytes>> {
@@ -221,7 +223,7 @@ mod tests {
     fn canonical(schema: &str) -> Result<Vec<Bytes>, String> {
         let line = format!("i PREFIX 1 p: SCHEMA {schema}");
         let arguments: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        Ok(parse_definition(&arguments).unwrap().to_arguments())
+        Ok(keyval_search::Definition::parse(&arguments, &is_valid_path).unwrap().to_arguments())
     }
 
     #[test]

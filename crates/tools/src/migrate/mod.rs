@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use clap::Args;
 use keyval_client::TlsArguments;
-use keyval_control::compatibility::Compatibility;
+use keyval_types::time_text;
 
 use self::error::{Error, Result};
 use self::left_behind::LeftBehind;
@@ -81,7 +81,7 @@ pub struct Arguments {
     #[arg(long, group = "mode")]
     cut_over: bool,
     /// How long a cut-over waits for the source's writes to stop before it fails.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time_text::parse_duration)]
     cut_over_timeout: Duration,
     /// First delete the mesh's keys, as far as --db and --match select them, instead of refusing a mesh that has any.
     #[arg(long, conflicts_with_all = ["check", "verify"])]
@@ -132,11 +132,8 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     let libraries = Libraries::new(&mut source, &mut target, arguments.replace)?;
     target.claim_all(&source.databases()?, arguments.replace)?;
     let watch = target.connection()?.watch();
-    // In 0.2.0 a migration copied only data, so the flag alone asks for more in a mesh with those defaults.
-    let copies_state = arguments.users.is_some() || target.compatibility >= Compatibility::V0_3;
     let mut migration = Migration { source, target, libraries, progress: ProgressDisplay::start(arguments.json) };
-    let mut server_state =
-        ServerState::new((copies_state && copies_users).then(|| UserCopier::new(arguments.replace)), copies_state);
+    let mut server_state = ServerState::new(copies_users.then(|| UserCopier::new(arguments.replace)));
     server_state.start(&mut migration);
     LeftBehind::of(&mut migration.source).notices().iter().for_each(|notice| migration.progress.notice(notice));
     if arguments.cut_over {

@@ -44,14 +44,13 @@ impl Events {
 pub struct ServerState {
     /// `None` if the users stay behind.
     users: Option<UserCopier>,
-    copies_events: bool,
     /// The notices that were printed, so that the second pass does not repeat them.
     printed: BTreeSet<String>,
 }
 
 impl ServerState {
-    pub fn new(users: Option<UserCopier>, copies_events: bool) -> Self {
-        Self { users, copies_events, printed: BTreeSet::new() }
+    pub fn new(users: Option<UserCopier>) -> Self {
+        Self { users, printed: BTreeSet::new() }
     }
 
     /// Copies the users before the keys, so that applications can be tried against the mesh while it follows the source.
@@ -65,7 +64,7 @@ impl ServerState {
     /// Copies the users again, because they are not replicated. Notifications are enabled last, so that the copy publishes none.
     pub fn finish(&mut self, migration: &mut Migration) {
         self.start(migration);
-        let notices = copy_events(migration, self.copies_events).unwrap_or_else(|error| {
+        let notices = copy_events(migration).unwrap_or_else(|error| {
             vec![format!("warning: {EVENTS} was not copied ({error}); set it with CONFIG SET")]
         });
         self.print(notices, migration);
@@ -88,13 +87,11 @@ impl ServerState {
     }
 }
 
-/// Adds the source's classes to the mesh's, on which other programs may rely. Without `copies`, it only names them.
-fn copy_events(Migration { source, target, .. }: &mut Migration, copies: bool) -> Result<Vec<String>> {
+/// Adds the source's classes to the mesh's, on which other programs may rely.
+fn copy_events(Migration { source, target, .. }: &mut Migration) -> Result<Vec<String>> {
     let theirs = Events::of_source(source)?;
     let mut notices: Vec<String> = theirs.problem().map(|problem| format!("warning: {problem}")).into_iter().collect();
-    if theirs.known.is_enabled() && !copies {
-        notices.push(format!("the source's {EVENTS} ({}) is not copied; set it with CONFIG SET", theirs.known));
-    } else if theirs.known.is_enabled() {
+    if theirs.known.is_enabled() {
         let ours = strings(target.call(Database::ZERO, &["CONFIG", "GET", EVENTS])?).pop().unwrap_or_default();
         let both = KeyspaceEvents::parse(&ours).unwrap_or_default().and(theirs.known);
         // `A` hides `n` when the classes are printed.

@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_client::{Client, ClientError, ConnectOptions, Endpoint, command};
-use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Nodes};
 use keyval_os::clock::wall_ms;
 use keyval_os::output::complain;
-use keyval_types::Database;
+use keyval_types::{Database, time_text};
 
 use super::selection::Selection;
 use super::skipped::Skipped;
@@ -47,8 +46,6 @@ pub struct Target {
     pub clock_lead_ms: u64,
     /// How long a command with an unknown outcome may still be applied.
     pub settle_time: Duration,
-    /// The release whose defaults the mesh uses.
-    pub compatibility: Compatibility,
     options: ConnectOptions,
     /// The client addresses of the nodes. The first is in use.
     addresses: Vec<String>,
@@ -76,10 +73,9 @@ impl Target {
         let clock_lead_ms = (seconds.unwrap_or(0) * 1000).saturating_sub(wall_ms()) + CLOCK_MARGIN_MS;
         let nodes = client.json::<Nodes>(&["MESH", "NODES"]).map_or(Vec::new(), |roster| roster.nodes);
         let addresses = [address].into_iter().chain(nodes.into_iter().map(|node| node.client)).collect();
-        let park = mesh_settings::value(&mut client, "client.park").and_then(|it| humantime::parse_duration(&it).ok());
+        let park = mesh_settings::value(&mut client, "client.park").and_then(|it| time_text::parse_duration(&it).ok());
         Ok(Self {
             settle_time: 2 * park.unwrap_or_default().max(MIN_PARK) + SETTLE_MARGIN,
-            compatibility: mesh_settings::compatibility(&mut client),
             selection,
             skipped: Skipped::default(),
             clock_lead_ms,

@@ -41,7 +41,7 @@ const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the function libraries, the search indexes and the addresses of the nodes are looked at.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-const REPORT_INTERVAL: Duration = Duration::from_millis(keyval_control::operations::REPORT_INTERVAL_MS);
+const REPORT_INTERVAL: Duration = Duration::from_millis(keyval_dictionary::operations::REPORT_INTERVAL_MS);
 
 /// How many ranges send a page in one round.
 const PAGES_PER_ROUND: usize = 16;

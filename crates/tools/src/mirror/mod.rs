@@ -31,6 +31,7 @@ use keyval_client::{Client, Endpoint, TlsArguments, with_default_port};
 use keyval_engine::values::Kind;
 use keyval_os::output::{complain, say};
 use keyval_tls::ConnectorOptions;
+use keyval_types::time_text;
 
 use self::checkpoint::Checkpoint;
 use self::edit::Dialect;
@@ -104,7 +105,7 @@ pub struct Arguments {
     #[arg(long, group = "mode")]
     promote: bool,
     /// How long a cut-over waits for the source's writes to stop before it fails.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time_text::parse_duration)]
     cut_over_timeout: Duration,
     /// Delete the target's keys and functions, unless it is a mirror of this source. This works once until the target is cut over to another mesh, so a restart
     /// after a cut-over or --promote deletes nothing.
@@ -235,7 +236,7 @@ fn connect_to_target(addresses: Vec<String>, login: Login) -> Result<Server> {
 fn promote(mut target: Target, losses: Losses, arguments: &Arguments) -> Result<bool> {
     let checkpoint = target.load()?.ok_or_else(|| Error::Input("--to: the target is not a mirror".into()))?;
     target.release(&checkpoint)?;
-    let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(checkpoint.as_of_ms));
+    let time = time_text::format_time_ms(UNIX_EPOCH + Duration::from_millis(checkpoint.as_of_ms));
     let Checkpoint { as_of_ms, .. } = checkpoint;
     let evicted = losses.evicted;
     let is_complete = as_of_ms > 0 && losses.is_empty();

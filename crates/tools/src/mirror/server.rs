@@ -15,7 +15,7 @@ pub use crate::transfer::Side;
 use crate::transfer::indexes::{self, IndexDefinition};
 use crate::transfer::libraries::{self, Code};
 use crate::transfer::login::with_flags_of;
-use keyval_control::operations::READ_ONLY;
+use keyval_dictionary::operations::READ_ONLY;
 
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

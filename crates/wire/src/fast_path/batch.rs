@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::{ARRAY, FALSE, MAP, Reader, TRUE, put_bytes, put_number};
 use keyval_messages::batch::{BatchMessage, CommandBatch, Numbering, Positions};
-use keyval_messages::forwarding::{BatchReplies, ReplyInfo};
+use keyval_messages::batch::{BatchReplies, ReplyInfo};
 
 /// The first bytes of every encoded `NodeMessage::Batch`.
 pub(super) const BATCH: &[u8] = b"\xa1\x65Batch\xa1";

@@ -1,6 +1,6 @@
 //! Proofs of further secrets on an established connection, so that it can outlast the secret of its handshake.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 use super::proof::{Direction, Transcript};

@@ -33,14 +33,11 @@ use bytes::{Buf, BytesMut};
 
 use super::codec;
 use super::frame::{self, Frames, HANDSHAKE_LIMIT};
-#[doc(hidden)]
 pub use binding::Binding;
 use keyval_messages::peer::{Credentials, Greeting, HandshakeReply, Lane, MAGIC, PeerKey, PeerRefusal, Proof};
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 pub use proof::key_of_password;
 use proof::{Direction, Transcript};
-
-pub use crate::deprecated::handshake::*;
 
 /// The actor closes a connection without a refusal if its handshake takes longer. Such a peer is unhealthy or not a keyval node.
 pub const TIME_LIMIT: Duration = Duration::from_secs(2);
@@ -181,7 +178,6 @@ impl Caller {
 
     /// Like [`Self::receive`], with one state for each secret that the peer may prove. There is at least one, and they differ only in
     /// the secret and the keys.
-    #[doc(hidden)]
     pub fn receive_any(
         &mut self,
         accepted: &[LocalState],
@@ -209,7 +205,6 @@ impl Caller {
     }
 
     /// This end of the connection and the index of its secret, once the peer has proved one.
-    #[doc(hidden)]
     pub fn binding(&self) -> Option<(Binding, usize)> {
         let CallerState::Welcome(peer, nonce, index) = &self.state else { return None };
         Some((Binding::new(&self.transcript(*peer, *nonce), true), *index))
@@ -318,7 +313,6 @@ impl Called {
     }
 
     /// This end of the connection, once the greeting has been accepted.
-    #[doc(hidden)]
     pub fn binding(&self, known: &LocalState) -> Option<Binding> {
         let CalledState::Proof(greeting, version) = &self.state else { return None };
         Some(Binding::new(&self.transcript(known, greeting, *version), false))

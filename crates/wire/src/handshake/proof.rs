@@ -1,6 +1,6 @@
 //! Proofs that a side knows the mesh secret or a peer key.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 use super::Nonce;

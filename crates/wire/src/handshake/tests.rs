@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::joining::JoinMessage;
-use keyval_messages::peer::{PROTOCOL, PeerMessage};
+use keyval_messages::node::{ControlMessage, LivenessMessage, NodeMessage};
+use keyval_messages::peer::PROTOCOL;
 
 const MESH: MeshId = MeshId(u128::MAX - 77);
 const A: NodeId = NodeId(0xa);
@@ -323,7 +323,7 @@ fn a_joiner_learns_why_it_needs_a_key_in_a_form_that_its_release_reads() {
     let called = LocalState { keyless_refusal: Some(PeerRefusal::Protected), ..keyed(B, &[1], false) };
     let joiner = LocalState { secret: Vec::new(), ..without_mesh(A) };
     assert_eq!(refused_by_called(handshake(&joiner, &called, None, Lane::Control)), PeerRefusal::Protected);
-    let older = LocalState { versions: (PROTOCOL.0, FeatureLevel::SLOW_DISKS.protocol_version()), ..joiner };
+    let older = LocalState { versions: (PROTOCOL.0, FeatureLevel::STEADY_ENDPOINTS.protocol_version()), ..joiner };
     let text = PeerRefusal::Malformed(PeerRefusal::Protected.to_string());
     assert_eq!(refused_by_called(handshake(&older, &called, None, Lane::Control)), text);
 }
@@ -368,7 +368,7 @@ fn malformed_frames_are_refused() {
 #[test]
 fn messages_out_of_order_are_refused() {
     let unexpected = Err(PeerRefusal::Unexpected.into());
-    let probe = PeerMessage::Heartbeat(HeartbeatMessage::Probe(1));
+    let probe = NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::Probe(1)));
     assert_eq!(answer_to(&after_magic(&probe)).0, unexpected);
     let answer = JoinMessage::Answer(keyval_messages::joining::JoinAnswer::NoMesh);
     assert_eq!(answer_to(&after_magic(&answer)).0, unexpected);

@@ -129,13 +129,3 @@
 {{- end -}}
 {{- toJson $settings -}}
 {{- end -}}
-
-{{/* Shell commands that unset the chart's own settings which an older image would refuse. They ask the binary, because a tag may be any text. */}}
-{{- define "keyval.unsetNewerSettings" -}}
-{{- if ne (.Values.image.tag | default .Chart.AppVersion | toString) .Chart.AppVersion -}}
-{{- $addedBy08 := "KEYVAL__NODE__HOST" -}}
-{{- $addedBy05 := print "KEYVAL__NODE__LINGER KEYVAL__NODE__RETURN_WITHIN " $addedBy08 -}}
-{{- $addedBy03 := "KEYVAL__MESH__FOUND_NEEDS_ALL" -}}
-{{- printf "case `keyval --version` in *' 0.2.'*) unset %s %s;; *' 0.'[34].*) unset %s;; *' 0.'[567].*) unset %s;; esac; " $addedBy03 $addedBy05 $addedBy05 $addedBy08 -}}
-{{- end -}}
-{{- end -}}

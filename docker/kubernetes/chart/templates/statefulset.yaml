@@ -82,7 +82,7 @@ spec:
           # Only pod 0 may found a mesh. Kubernetes expands "$(POD)"; the shell expands "$POD".
           command: ["/bin/sh", "-c"]
           args:
-            - case "$POD" in *-0) export KEYVAL__MESH__FOUND=true;; esac; {{ if eq $zoneSource "nodeLabel" }}read -r zone </run/keyval/zone; export KEYVAL__NODE__ZONE="$zone"; {{ end }}{{ include "keyval.unsetNewerSettings" . }}exec keyval node
+            - case "$POD" in *-0) export KEYVAL__MESH__FOUND=true;; esac; {{ if eq $zoneSource "nodeLabel" }}read -r zone </run/keyval/zone; export KEYVAL__NODE__ZONE="$zone"; {{ end }}exec keyval node
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use keyval_control::indexes::{IndexChange, IndexEdit};
+use keyval_dictionary::indexes::{IndexChange, IndexEdit};
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::tasks::Task;

@@ -15,11 +15,11 @@ use std::sync::Arc;
 use actix::Addr;
 use bytes::Bytes;
 use keyval_acl::KeyAccess;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::indexes::{IndexEdit, OUTDATED, StoredIndex};
-use keyval_control::redis_version::RedisVersion;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::indexes::{IndexEdit, OUTDATED, StoredIndex};
+use keyval_dictionary::redis_version::RedisVersion;
 use keyval_dispatch::errors;
-use keyval_engine::documents::{is_valid_path, parse_definition};
+use keyval_engine::documents::is_valid_path;
 use keyval_messages::client::Reply;
 use keyval_search::{Command, Definition, Error, Protocol, QueryKind, describe_settings};
 use keyval_store::search::protocol::QueryText;
@@ -158,7 +158,7 @@ impl Searcher {
     }
 
     async fn create(&self, arguments: &[Bytes]) -> Result<Reply, Reply> {
-        let definition = parse_definition(arguments).map_err(|error| refusal(&error))?;
+        let definition = Definition::parse(arguments, &is_valid_path).map_err(|error| refusal(&error))?;
         self.permissions.check(&[&definition], KeyAccess::READ)?;
         let canonical = definition.to_arguments();
         definitions::commit(&self.node, self.database, IndexEdit::Create(canonical.clone())).await?;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::indexes::StoredIndex;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::indexes::StoredIndex;
 use keyval_dispatch::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;

@@ -7,7 +7,6 @@ use keyval_dispatch::blocking::{BlockingCommand, Config, Effect, Input, Interrup
 use keyval_dispatch::precedence;
 use keyval_dispatch::{Flags, Plan, Spec, errors, keys};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
-use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
@@ -80,9 +79,7 @@ impl Blocking {
         let layout = core.connection.layout(&core.node);
         core.connection.note_use_of(layout.map);
         let request = match core.connection.planner(&core.node).plan_command(spec, arguments, core.connection.reach()) {
-            Ok(Plan::One(RangeRequest { to, words, write, .. })) => {
-                Request { range: to.to_released(), words, write, session: 0 }
-            }
+            Ok(Plan::One(RangeRequest { to, words, write, .. })) => RangeRequest::command(to, words, write),
             Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
             Err(reply) => return core.reply(reply),
         };

@@ -8,7 +8,7 @@ use actix_rt::time::timeout;
 use bytes::Bytes;
 use futures_util::future::{OptionFuture, join};
 use keyval_control::availability::commander_lease_expired;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::keyspace_census::{self, reports_keyspace};
 use keyval_dispatch::{Runs, Spec};
 use keyval_messages::client::CommandArgsVec;

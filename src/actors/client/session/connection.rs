@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_acl::User;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_dispatch::view::{ConnectionState, PortKind, View};
 use keyval_dispatch::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_engine::commands::groups::Locator;
@@ -273,7 +273,7 @@ impl Connection {
 
     /// The order of the connection's commands. Cluster clients order nothing across slots themselves.
     pub(super) fn ordering(&self, node: &Node) -> Ordering {
-        match node.settings.client_ordering {
+        match node.settings.client.ordering {
             keyval_settings::Ordering::Causal if self.forwards() => Ordering::Causal,
             keyval_settings::Ordering::Strict if self.forwards() => Ordering::Strict,
             _ => Ordering::Slot,

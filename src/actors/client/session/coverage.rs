@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
 use keyval_dispatch::Spec;
-use keyval_dispatch::cluster::{has_fixed_roles, has_single_head, heads_a_slot};
+use keyval_dispatch::cluster::has_single_head;
 use keyval_dispatch::libraries::{drops_former_primaries, knows_only_primaries_with_slots};
 use keyval_dispatch::view::{ConnectionState, headed_ranges};
 use keyval_types::{NodeId, RangeId, Version};
@@ -31,13 +31,12 @@ impl Coverage {
     pub fn of(published: &Published, me: NodeId, endpoint: Endpoint) -> Self {
         let dictionary = &published.dictionary;
         let has_single_head = has_single_head(dictionary);
-        let is_replica_by_layout = !has_fixed_roles(dictionary) && (has_single_head || !heads_a_slot(dictionary, me));
         Self {
             version: dictionary.version,
             ranges: Arc::new(headed_ranges(published, primary_of(dictionary, me, endpoint))),
             has_all_slots: counted_head(dictionary, me, endpoint).is_none(),
             may_be_former_head: has_single_head && endpoint == Endpoint::Cluster,
-            passes_reads_on: endpoint == Endpoint::Replica || is_replica_by_layout,
+            passes_reads_on: endpoint == Endpoint::Replica,
         }
     }
 

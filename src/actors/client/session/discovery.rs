@@ -1,7 +1,6 @@
 //! What the client port tells each client about the kind of server (`client.discovery`).
 
 use actix::AsyncContext;
-use keyval_control::compatibility::Compatibility;
 use keyval_dispatch::view::PortKind;
 use keyval_dispatch::{Spec, libraries, sentinel};
 use keyval_messages::client::Reply;
@@ -16,15 +15,13 @@ use crate::actors::state::sentinel::discovery_state;
 
 /// The cluster port answers every client alike.
 fn discovery(core: &Core) -> Discovery {
-    if core.connection.port() == PortKind::Plain { core.node.settings.client_discovery } else { Discovery::All }
+    if core.connection.port() == PortKind::Plain { core.node.settings.client.discovery } else { Discovery::All }
 }
 
-/// A program that has found a cluster here may have named its keys for one, so older meshes go on answering go-redis.
 fn is_probe(core: &Core, spec: &Spec) -> bool {
     let state = &core.connection.state;
-    let refuses_go_redis = core.node.settings.compatibility >= Compatibility::V0_4;
     let is_go_redis = libraries::is_go_redis_probe(state, spec, core.connection.opens_in_lower_case);
-    sentinel::is_probe(state, spec) || refuses_go_redis && is_go_redis
+    sentinel::is_probe(state, spec) || is_go_redis
 }
 
 /// The reply that this client gets instead of the command's own, if any.

@@ -1,6 +1,6 @@
 //! What the pipeline asks of a session while it starts commands from their raw bytes: permissions, and the statistics.
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::commands::Call;
 use keyval_engine::commands::groups::Locator;
 use keyval_messages::client::Reply;

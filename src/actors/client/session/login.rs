@@ -11,7 +11,7 @@ use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::log::Refusal;
 use keyval_acl::{User, Users};
-use keyval_dispatch::{Flags, Spec, Work, acl, errors, mesh, resolve, with_categories_of};
+use keyval_dispatch::{Flags, Spec, Work, acl, errors, mesh, resolve};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::{caller_argument, with_reads_request};
 use keyval_engine::commands::{Args, Call, arg_list, visibility};
@@ -163,7 +163,6 @@ impl Login {
         {
             return None;
         }
-        let spec = with_categories_of(spec, core.node.settings.compatibility);
         match acl::check(&self.user, spec, Args(&args), database) {
             Ok(()) if transaction.is_open() => None,
             Ok(()) => acl::check_patterns(&self.user, spec, Args(&args), database).err(),
@@ -292,7 +291,6 @@ impl Session {
             }
             if self.login.restrictions.is_some() {
                 let args = arg_list(arguments);
-                let spec = with_categories_of(spec, self.core.node.settings.compatibility);
                 if let Err(denial) = acl::check(&self.login.user, spec, Args(&args), database) {
                     log_denial(&self.core, denial, true);
                     return Err(acl::denied_at_exec(denial));

@@ -5,7 +5,7 @@
 //! the replies to the earlier commands, and then for the broker to flush the node that their messages have left from.
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::pubsub::Command;
 use keyval_dispatch::transaction::Routing;
 use keyval_dispatch::{KeyMap, Spec, Work, keys};

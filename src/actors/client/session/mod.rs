@@ -55,7 +55,6 @@ use std::task::Waker;
 use std::time::Duration;
 
 use actix::{ActorContext, Addr, AsyncContext, Message};
-use keyval_control::compatibility::Compatibility;
 use keyval_dispatch::transaction::Transaction;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_pipeline::MAX_UNREAD_BYTES;
@@ -333,8 +332,7 @@ impl Session {
     #[cold]
     fn pause_timeout(&self) -> Option<Duration> {
         let is_full = self.input.read_ahead_bytes() >= self.core.node.settings.client.query_limit;
-        let always_limits = self.core.node.settings.compatibility < Compatibility::V0_3;
-        if self.core.closing || is_full || always_limits || !self.core.connection.is_authenticated() {
+        if self.core.closing || is_full || !self.core.connection.is_authenticated() {
             return Some(STALL_TIMEOUT);
         }
         self.core.idle_timeout().map(|timeout| timeout.max(STALL_TIMEOUT))

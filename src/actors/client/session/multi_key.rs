@@ -1,5 +1,4 @@
-//! Makes `MGET`, `MSET`, `DEL` and their like atomic on the client port. `client.multi_key = "split"`
-//! exempts all but `MGET`.
+//! Makes `MGET`, `MSET`, `DEL` and their like atomic on the client port.
 //!
 //! Such a command goes to the coordinator if its keys span shards. It then seals the batch against all other commands, but not against
 //! those of its kind that follow it directly. The coordinator keeps such a *series* in order, and runs it in few round trips.
@@ -8,7 +7,6 @@ use bytes::Bytes;
 use keyval_dispatch::{Layout, Plan, Reach, Route, Spec, Work, keys, lookup, plan};
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::request::RangeRequest;
-use keyval_settings::MultiKey;
 use keyval_types::Address;
 
 use super::Core;
@@ -17,17 +15,12 @@ use super::input::Input;
 /// The name of a command of a series ends within this many bytes of the command's start.
 const MAX_HEADER_BYTES: usize = 32;
 
-fn is_atomic(core: &Core, spec: &Spec) -> bool {
-    let may_split = core.node.settings.client_multi_key == MultiKey::Split && spec.name != "mget";
-    core.connection.forwards() && !may_split
-}
-
 /// Whether a command belongs to a series. Once one has begun, so does a command of one range, which would otherwise cut it in two.
 pub(super) fn is_for_series(core: &Core, spec: &Spec, arguments: &[Bytes]) -> bool {
     let locator = is_multi_key(spec).then(|| core.connection.planner(&core.node).locator());
     let Some(locator) = locator.filter(|locator| !locator.is_pinned()) else { return false };
     let mut ranges = keys(spec, arguments).map(|key| locator.range_of(key));
-    is_atomic(core, spec)
+    core.connection.forwards()
         && (core.pipeline.batch.has_open_series()
             || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))
 }
@@ -51,8 +44,7 @@ pub(super) fn add_to_series(core: &mut Core, spec: &Spec, arguments: CommandArgs
 
 /// Whether the next command of the input may be added to a batch that a series has sealed.
 pub(super) fn continues_series(core: &Core, input: &Input) -> bool {
-    let belongs = |spec| is_multi_key(spec) && is_atomic(core, spec);
-    core.pipeline.batch.has_open_series() && next_name(input.unparsed()).and_then(lookup).is_some_and(belongs)
+    core.pipeline.batch.has_open_series() && next_name(input.unparsed()).and_then(lookup).is_some_and(is_multi_key)
 }
 
 fn is_multi_key(spec: &Spec) -> bool {

@@ -89,7 +89,7 @@ impl Session {
         };
         if !is_needed
             || !self.core.connection.forwards()
-            || self.core.node.settings.client_list_scope == ReportScope::Node
+            || self.core.node.settings.client.list_scope == ReportScope::Node
         {
             return Some(arguments);
         }

@@ -190,7 +190,7 @@ impl Listening {
         if !std::mem::replace(&mut self.is_registered, true) {
             core.node.pubsub.add_client(&core.client);
             let gets_all_events = core.connection.forwards()
-                || core.node.settings.cluster_all_keyspace_events
+                || core.node.settings.cluster.all_keyspace_events
                 || keyval_dispatch::libraries::subscribes_on_one_node(&core.connection.state);
             if !gets_all_events {
                 core.node.pubsub.with(|broker, _| broker.limit_to_own_slots(core.client.id));

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
 use keyval_resp::Protocol;
 
 use crate::actors::state::clients::Endpoint;

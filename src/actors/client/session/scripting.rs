@@ -6,13 +6,11 @@ use std::future::Future;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Message};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::errors;
 use keyval_dispatch::scripting::{self, Catalog, Preparation, Step, kill_requests};
 use keyval_engine::commands::DataCommand;
-use keyval_engine::commands::scripting::loading_with_version;
 use keyval_messages::client::{CommandArgsVec, Reply};
-use keyval_messages::request::requests_of;
 
 use super::Core;
 use super::Session;
@@ -109,7 +107,8 @@ pub(super) fn prepare_script(
     let scripts = &*dictionary.scripts;
     let cached =
         |sha| transaction.queued_script(sha).or_else(|| lock(&core.node.scripts.uncommitted).reuse(sha, scripts));
-    let catalog = Catalog { scripts, cached: &cached, clock: script_clock };
+    let redis_version = core.node.settings.redis_version();
+    let catalog = Catalog { scripts, cached: &cached, clock: script_clock, redis_version };
     let preparation = catalog.prepare(command, &mut arguments, core.has_caught_up);
     match preparation {
         Preparation::None => {}
@@ -142,7 +141,6 @@ pub(super) fn run(core: &mut Core, handler: scripting::Handler, arguments: Comma
         }
         Ok(Step::Kill) => {
             let (requests, merge) = kill_requests(dictionary.chains.len());
-            let requests = requests_of(requests);
             // No request would reach this node's own scripts if it heads no range.
             if core.node.scripts.long_scripts.kill() {
                 deliver(&core.router, Notify { client: core.client.id, requests });
@@ -196,6 +194,7 @@ pub(super) async fn run_queued(node: Arc<Node>, handler: scripting::Handler, arg
 fn with_catalog<T>(node: &Node, dictionary: &Dictionary, work: impl FnOnce(&Catalog<'_>) -> T) -> T {
     let scripts = &*dictionary.scripts;
     let cached = |sha| lock(&node.scripts.uncommitted).get(sha, scripts);
-    let catalog = Catalog { scripts, cached: &cached, clock: script_clock };
-    loading_with_version(node.settings.redis_version(), || work(&catalog))
+    let catalog =
+        Catalog { scripts, cached: &cached, clock: script_clock, redis_version: node.settings.redis_version() };
+    work(&catalog)
 }

@@ -3,10 +3,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use keyval_control::compatibility::Compatibility;
-use keyval_control::indexes::IndexEdit;
+use keyval_dictionary::indexes::IndexEdit;
+use keyval_dispatch::Spec;
 use keyval_dispatch::libraries::reads_search_arrays;
-use keyval_dispatch::{Spec, with_categories_of};
 use keyval_engine::commands::{Args, arg_list, flush};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp::Protocol;
@@ -51,7 +50,7 @@ impl Session {
             user_name: Bytes::copy_from_slice(self.core.connection.state.user_name()),
             permissions: Permissions {
                 user: self.login.user(),
-                spec: with_categories_of(spec, self.core.node.settings.compatibility),
+                spec,
                 first_argument: arguments.get(1).cloned(),
                 database: self.core.connection.database(),
                 log_denial: Rc::new(login::key_denial_logger(&self.core)),
@@ -64,8 +63,7 @@ impl Session {
     /// The shape of the search replies that the client reads.
     fn search_protocol(&self) -> keyval_search::Protocol {
         let connection = &self.core.connection;
-        let gets_arrays =
-            reads_search_arrays(&connection.state) && self.core.node.settings.compatibility >= Compatibility::V0_7;
+        let gets_arrays = reads_search_arrays(&connection.state);
         match connection.protocol() {
             Protocol::Resp3 if !gets_arrays => keyval_search::Protocol::Resp3,
             Protocol::Resp2 | Protocol::Resp3 => keyval_search::Protocol::Resp2,

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_control::incidents::Sample;
+use keyval_dictionary::incidents::Sample;
 use keyval_dispatch::libraries::LOADER_NAME;
 use keyval_dispatch::statistics::{CommandId, LatencyEvent, LogEntry, Outcome, ReplyKind};
 use keyval_dispatch::view::PortKind;

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use keyval_dispatch::Spec;
 use keyval_dispatch::transaction::{Continuation, Routing, Step};
 use keyval_messages::client::{CommandArgsVec, Reply};
-use keyval_messages::request::requests_of;
 
 use super::Session;
 use super::exec_tail::ExecState;
@@ -24,12 +23,12 @@ impl Session {
         let protocol = self.core.connection.protocol();
         match self.transaction.step(spec, arguments, &routing) {
             Step::Reply(reply) => self.core.reply(reply),
-            Step::Forward(request) => self.core.add_request(request.into()),
+            Step::Forward(request) => self.core.add_request(request),
             Step::AwaitAll(requests, continuation) => {
-                self.core.pipeline.batch.intercept_all(protocol, requests_of(requests), continuation)
+                self.core.pipeline.batch.intercept_all(protocol, requests, continuation)
             }
             Step::Await(request, continuation) => {
-                let request = self.core.address(request.into());
+                let request = self.core.address(request);
                 self.core.pipeline.batch.intercept(protocol, request, continuation);
             }
             Step::Resume(reply, continuation) if continuation.may_wait() => {
@@ -94,7 +93,7 @@ impl Session {
     fn after_transaction_step(&mut self) {
         let state = &mut self.core.connection.state;
         (state.queued_commands, state.watched_keys) = (self.transaction.queued(), self.transaction.watched());
-        let requests = requests_of(self.transaction.take_releases());
+        let requests = self.transaction.take_releases();
         if !requests.is_empty() {
             // `deliver` ignores the mailbox capacity, but there is at most one such message per `WATCH` that the router has answered.
             deliver(&self.core.router, Notify { client: self.core.client.id, requests });

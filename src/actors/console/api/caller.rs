@@ -53,11 +53,8 @@ impl Caller {
         if gateway::is_protected_from(node, connection.from) {
             return Err(errors::protected().into());
         }
-        let client_listen = if node.settings.is_client_port_off {
-            Ipv4Addr::LOCALHOST.into()
-        } else {
-            node.settings.client.listen.ip()
-        };
+        let client_listen =
+            if node.settings.client.is_off { Ipv4Addr::LOCALHOST.into() } else { node.settings.client.listen.ip() };
         if credentials.is_none() && !is_open_to_clients(connection.local.ip(), client_listen) {
             return Err(ApiError::denied(
                 "without a password, the console works only on loopback and at the address in client.listen; use one of \

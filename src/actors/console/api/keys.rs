@@ -264,7 +264,5 @@ fn groups(reply: Reply) -> ApiResult<Vec<Value>> {
 }
 
 fn decode_hex(hex: &str) -> Option<Bytes> {
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    let byte = |pair: &[u8]| Some((digit(pair[0])? << 4 | digit(*pair.get(1)?)?) as u8);
-    hex.as_bytes().chunks(2).map(byte).collect()
+    hex::decode(hex).ok().map(Bytes::from)
 }

@@ -6,7 +6,7 @@ use keyval_control::backups::BackupStatus;
 
 use super::output::Output;
 use crate::actors::state::node::Node;
-use keyval_control::operations::FollowerStatus;
+use keyval_dictionary::operations::FollowerStatus;
 
 pub fn encode(out: &mut Output<'_>, node: &Node) -> fmt::Result {
     let Some(published) = node.observed() else { return Ok(()) };

@@ -19,8 +19,6 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.counters("errors", "Error replies sent to clients.", "code", errors)?;
     out.counter("keyspace_hits", "Reads that found their key.", facts.hits)?;
     out.counter("keyspace_misses", "Reads that did not find their key.", facts.misses)?;
-    let tail_replies = node.sum(|stats| &stats.tail_replies);
-    out.counter("tail_replies", "Forwarded writes that this node answered from its own replica.", tail_replies)?;
     let thread_changes = node.sum(|stats| &stats.thread_changes);
     out.counter(
         "thread_changes",

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use keyval_control::groups::GroupReport;
+use keyval_dictionary::groups::GroupReport;
 use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, RuleState, public_name};
 use keyval_types::RangeId;
 

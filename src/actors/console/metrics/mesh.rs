@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use keyval_control::availability::Availability;
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
 use keyval_dispatch::view::NodeStats;
 
 use super::output::Output;

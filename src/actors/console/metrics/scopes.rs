@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use keyval_control::memory_rules::ScopeReport;
+use keyval_dictionary::memory_rules::ScopeReport;
 use keyval_types::Eviction;
 
 use super::output::Output;

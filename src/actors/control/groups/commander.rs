@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use keyval_control::following::Follower;
-use keyval_control::groups::{GroupChange, GroupsReport, Weigher};
 use keyval_control::ownership;
+use keyval_control::weigher::Weigher;
+use keyval_dictionary::groups::{GroupChange, GroupsReport};
 use keyval_messages::node::ServiceResponse;
 use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
 use keyval_types::Instant;

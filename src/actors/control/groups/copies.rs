@@ -2,10 +2,10 @@
 //! shard, or for their data without compression.
 
 use futures_util::future::join_all;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::{NodeLoad, show_bytes};
-use keyval_control::memory_rules::Scope;
 use keyval_control::placement::shares;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{NodeLoad, show_bytes};
+use keyval_dictionary::memory_rules::Scope;
 use keyval_messages::node::load::GetLoad;
 use keyval_messages::ownership::Member;
 use keyval_types::Database;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_control::groups::GroupChange;
 use keyval_control::ownership;
+use keyval_dictionary::groups::GroupChange;
 use keyval_messages::tasks::Task;
 use keyval_types::RangeId;
 

@@ -1,8 +1,8 @@
 //! Orders what the commander's `Follower` decides: where heads go, and which node Sentinel clients are given.
 
-use keyval_control::election::Published;
 use keyval_control::following::{Decision, Follower};
-use keyval_control::groups::Loads;
+use keyval_dictionary::Published;
+use keyval_dictionary::groups::Loads;
 use keyval_dispatch::sentinel::{primary_in_use, record_of};
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
@@ -12,7 +12,7 @@ use crate::actors::state::node::Node;
 /// The orders that are due.
 pub fn review(node: &Node, published: &Published, loads: &Loads, follower: &mut Follower) -> Vec<MeshOrder> {
     let (dictionary, primary) = (&*published.dictionary, primary_in_use(published, node.me.id));
-    let is_enabled = node.settings.placement_follow_clients.is_on;
+    let is_enabled = node.settings.placement.follow_clients;
     let order = |decision: Decision| match decision {
         Decision::Head(change) => change.to_order(),
         Decision::Primary(next) => {

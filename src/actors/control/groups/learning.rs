@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::{Doubt, GroupChange, Questions, Situation};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{Doubt, GroupChange, Questions, Situation};
 use tokio::sync::oneshot;
 
 use super::{INTERVAL, exchange, policy, prepare_destination, size};

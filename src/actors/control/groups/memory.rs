@@ -1,7 +1,7 @@
 //! Reports the memory rules, with what each database and key group takes.
 
 use futures_util::future::join_all;
-use keyval_control::memory_rules::MemoryReport;
+use keyval_dictionary::memory_rules::MemoryReport;
 use keyval_messages::node::load::GetLoad;
 
 use super::exchange;

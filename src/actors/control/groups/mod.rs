@@ -15,7 +15,7 @@ mod size;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_control::groups::{GroupsReport, Policy};
+use keyval_dictionary::groups::{GroupsReport, Policy};
 use keyval_messages::node::load::GetGroupsReport;
 
 use crate::actors::runtime::sync::lock;
@@ -28,7 +28,7 @@ pub use size::check_fit;
 /// How often a node reports, and the commander looks for new groups.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-const _: () = assert!(keyval_settings::GroupSettings::MAX_LEARNED == keyval_control::groups::MAX_LEARNED);
+const _: () = assert!(keyval_settings::GroupSettings::MAX_LEARNED == keyval_dictionary::groups::MAX_LEARNED);
 
 /// Starts the tasks on the current thread, once the node belongs to a mesh.
 pub fn start(node: &Arc<Node>) {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use actix_rt::time::{Instant, sleep_until};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::{Evidence, NodeLoad, PackedLoad};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{Evidence, NodeLoad, PackedLoad};
 use keyval_messages::node::load::GroupsStatus;
 use keyval_messages::ownership::Role;
 use tokio::sync::oneshot;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 
-use keyval_control::groups::RecentKeys;
+use keyval_dictionary::groups::RecentKeys;
 use keyval_dispatch::statistics::{BUCKETS, CommandId, CommandStats, Histogram, Outcome};
 use keyval_engine::commands::tally::{Lookups, ScriptCalls};
 

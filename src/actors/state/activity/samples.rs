@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyval_control::incidents::{Reading, Sample};
+use keyval_dictionary::incidents::{Reading, Sample};
 use keyval_types::Instant;
 
 use crate::actors::runtime::sync::lock;

@@ -12,7 +12,6 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use keyval_messages::node::{Call, ServiceMessage, ServiceResponse};
 use keyval_types::{NodeId, Now};
-use keyval_wire::legacy;
 use tokio::sync::oneshot;
 
 use super::Node;
@@ -36,15 +35,10 @@ impl Node {
     /// have checked that the mesh's feature level allows the request.
     pub async fn call<C: Call>(&self, to: NodeId, call: C, limit: Duration) -> Result<C::Response, CallError> {
         let request = call.into_request();
-        let decode = legacy::services::response_decoder(&request);
         let mut pending = self.calls.begin(to);
         self.send(to, ServiceMessage::Request { id: pending.id, request }).map_err(|_| CallError::Unreachable)?;
         let Ok(Ok(response)) = timeout(limit, &mut pending.response).await else { return Err(CallError::TimedOut) };
-        let response = match response {
-            ServiceResponse::Undecoded(encoded) => decode(encoded),
-            response => Some(response),
-        };
-        response.and_then(C::response_from).ok_or(CallError::Unreadable)
+        C::response_from(response).ok_or(CallError::Unreadable)
     }
 
     /// Answers a request. If the response cannot be sent, the call times out.

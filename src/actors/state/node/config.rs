@@ -2,7 +2,7 @@
 
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_messages::config::RuntimeConfig;
-use keyval_settings::{AllSettings, ScriptSettings};
+use keyval_settings::{ScriptSettings, Settings};
 
 use super::Node;
 use crate::actors::runtime::sync::lock;
@@ -11,7 +11,7 @@ const _: () = assert!(ScriptSettings::MIN_MEMORY == ScriptLimits::MIN_MEMORY);
 
 impl Node {
     /// This node's settings, with the values of `CONFIG SET` and `MESH CONFIGURE` in place of its own.
-    pub fn effective_settings(&self) -> AllSettings {
+    pub fn effective_settings(&self) -> Settings {
         let observed = self.observed();
         let mut settings =
             observed.as_ref().map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config));
@@ -20,7 +20,7 @@ impl Node {
             settings.backup = overridden.backup.clone();
             settings.recovery = overridden.recovery;
         }
-        settings.memory_compress = self.settings.compression();
+        settings.memory.compress = self.settings.compression();
         settings.client.park = self.settings.park();
         settings
     }
@@ -37,7 +37,7 @@ impl Node {
         self.settings.limits().scripts
     }
 
-    fn settings_with(&self, config: &RuntimeConfig) -> AllSettings {
+    fn settings_with(&self, config: &RuntimeConfig) -> Settings {
         let mut settings = self.settings.clone();
         let max_memory = config.max_memory.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         settings.memory.max = max_memory.unwrap_or(settings.memory.max);
@@ -49,19 +49,6 @@ impl Node {
         let limits = self.script_limits().overridden_by(config);
         settings.scripts = ScriptSettings { time_limit: limits.time, memory_limit: limits.memory };
         settings
-    }
-
-    /// Logs the defaults that the mesh keeps, because the lines at the node's start describe those of a new mesh.
-    pub(super) fn log_defaults(&self) {
-        let entries = self.settings.entries().into_iter().zip(self.settings.with_newest_defaults().entries());
-        let kept =
-            entries.filter(|(kept, newest)| kept != newest).map(|((key, value), _)| format!(", {key} = {value}"));
-        let compatibility = self.settings.compatibility;
-        let kept: String = kept.collect();
-        tracing::info!("this mesh uses the defaults of {compatibility} (see `keyval ctl compatibility`){kept}");
-        if let Some(warning) = self.settings.memory_warning() {
-            tracing::warn!("{}; {}", warning.what, warning.advice);
-        }
     }
 
     /// Applies the `CONFIG SET` values for client limits and command logs, and logs each local setting that they override.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keyval_control::election::{self, Published};
-use keyval_control::event_log::UnrecordedEvent;
-use keyval_control::history::{ChainChange, History};
+use keyval_control::election::{self};
+use keyval_dictionary::Published;
+use keyval_dictionary::event_log::UnrecordedEvent;
+use keyval_dictionary::history::{ChainChange, History};
 use keyval_messages::events::{Event, EventKind};
 
 use super::Node;
@@ -69,7 +70,7 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use keyval_control::dictionary::Dictionary;
+    use keyval_dictionary::Dictionary;
     use keyval_messages::ownership::ReplicaState::{Loading, Serving};
     use keyval_messages::ownership::{Cause, Command, MeshSettings, Replica};
     use keyval_settings::Settings;

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::peer::PeerRefusal;
 use keyval_settings::OnTerm;
 use keyval_types::{FeatureLevel, Instant, Version};
@@ -100,7 +100,7 @@ impl Node {
         }
         self.fail(format!(
             "an older release is running in this mesh, below feature level {}. Start this node's previous release again, \
-             and upgrade all nodes to 0.6.0 first. Or stop all nodes, and then start them with this release",
+             and upgrade all nodes to 0.7.0 first. Or stop all nodes, and then start them with this release",
             FeatureLevel::OLDEST_LIVE
         ));
     }

@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, OnceLock, RwLock};
 
-use keyval_control::election::Published;
-use keyval_control::heartbeat::Adoption;
+use keyval_dictionary::Adoption;
+use keyval_dictionary::Published;
 use keyval_types::{MeshId, NodeId, RangeId, Timing};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -40,9 +40,7 @@ impl Node {
         if let Some(archive) = self.archive() {
             archive.backend.set_feature_level(published.dictionary.feature_level());
         }
-        if self.settings.follow(&published.dictionary) {
-            self.log_defaults();
-        }
+        self.settings.follow(&published.dictionary);
         if self.published().is_none_or(|previous| previous.dictionary.config != published.dictionary.config) {
             self.apply_config(&published.dictionary.config);
         }

@@ -21,11 +21,11 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
 use keyval_control::election;
-use keyval_control::event_log::EventLog;
 use keyval_control::workers::ConnectionPlan;
+use keyval_dictionary::event_log::EventLog;
 use keyval_dispatch::blocking::Interruption;
 use keyval_messages::ownership::NodeDescriptor;
-use keyval_settings::AllSettings;
+use keyval_settings::Settings;
 use keyval_types::{Instant, Now};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -134,7 +134,7 @@ pub struct Node {
 
 impl Node {
     pub fn new(
-        settings: AllSettings,
+        settings: Settings,
         environment: Environment,
         tls: Option<Arc<Tls>>,
         me: NodeDescriptor,

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use keyval_acl::DEFAULT_USER;
 use keyval_messages::peer::{PeerKey, PeerRefusal};
-use keyval_settings::AllSettings;
+use keyval_settings::Settings;
 use keyval_wire::handshake::key_of_password;
 
 use super::Node;
@@ -22,9 +22,9 @@ pub(super) struct PeerKeys {
 }
 
 impl PeerKeys {
-    pub(super) fn new(settings: &AllSettings) -> Self {
+    pub(super) fn new(settings: &Settings) -> Self {
         let password = &settings.client.password;
-        let accepts_no_secret = !settings.mesh.secret.is_set() || settings.mesh_secret_optional;
+        let accepts_no_secret = !settings.mesh.secret.is_set() || settings.mesh.secret_optional;
         let of_password = (password.is_set() && accepts_no_secret).then(|| key_of_password(password.bytes()));
         Self { of_password, recovered: OnceLock::new() }
     }

@@ -1,4 +1,4 @@
-//! A node's own settings, with the defaults of the release that its mesh keeps.
+//! A node's own settings, fitted into its container's present memory limit.
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keyval_control::compatibility::Compatibility;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::operations::DEFAULT;
-use keyval_control::redis_version::RedisVersion;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::operations::DEFAULT;
+use keyval_dictionary::redis_version::RedisVersion;
 use keyval_dispatch::view::Identity;
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_messages::ownership::NodeDescriptor;
-use keyval_settings::{AllSettings, Container, ScriptSettings};
+use keyval_settings::{Container, ScriptSettings, Settings};
 use keyval_store::own_limits::OwnLimits;
 use keyval_types::CompressionMode;
 
@@ -26,18 +25,12 @@ const AT_START: usize = 0;
 const UNLIMITED: usize = 1;
 const CONTAINERS: usize = 2 + ((u64::BITS as usize) << (LIMIT_BITS - 1));
 
-/// In the order of [`Compatibility::ALL`].
-type Variants = Box<[Variant; Compatibility::ALL.len()]>;
-
-/// Dereferences to the settings in effect. A node learns its mesh's `compatibility` after it has started, and an operator can
-/// change it, so the settings for every value are prepared at the start and reading one takes no lock. The same is done for
-/// each memory limit that the node's container gets.
+/// Dereferences to the settings in effect. Those for each memory limit that the node's container gets are kept, so that reading
+/// them takes no lock.
 pub struct NodeSettings {
-    by_container: Box<[OnceLock<Variants>; CONTAINERS]>,
+    by_container: Box<[OnceLock<Box<Variant>>; CONTAINERS]>,
     /// The index of the container's present limit.
     container: AtomicUsize,
-    /// The index of the variant in effect. It is the newest until the node has a dictionary.
-    current: AtomicUsize,
     me: NodeDescriptor,
     park_us: AtomicU64,
     keep_flushed_ms: AtomicU64,
@@ -48,43 +41,38 @@ pub struct NodeSettings {
 }
 
 struct Variant {
-    settings: AllSettings,
+    settings: Settings,
     identity: Arc<Identity>,
 }
 
 impl NodeSettings {
-    pub fn new(own: &AllSettings, me: &NodeDescriptor, workers: usize) -> Self {
+    pub fn new(own: &Settings, me: &NodeDescriptor, workers: usize) -> Self {
         let by_container = Box::new([const { OnceLock::new() }; CONTAINERS]);
-        by_container[AT_START].get_or_init(|| variants(own, me));
+        by_container[AT_START].get_or_init(|| variant(own.clone(), me));
         Self {
             by_container,
             container: AtomicUsize::new(AT_START),
             me: me.clone(),
-            current: AtomicUsize::new(Compatibility::NEWEST as usize),
             park_us: AtomicU64::new(own.park(own.times.failure_timeout).as_micros() as u64),
             keep_flushed_ms: AtomicU64::new(0),
-            compression: AtomicUsize::new(own.memory_compress as usize),
+            compression: AtomicUsize::new(own.memory.compress as usize),
             redis_version: AtomicU32::new(RedisVersion::default().to_number()),
             workers,
         }
     }
 
-    /// Takes the defaults and the failure timeout of a new dictionary. Returns whether the defaults have changed.
-    pub(super) fn follow(&self, dictionary: &Dictionary) -> bool {
+    /// Takes the failure timeout and the overrides of a new dictionary.
+    pub(super) fn follow(&self, dictionary: &Dictionary) {
         self.park_us.store(self.limits_in(dictionary).park.as_micros() as u64, Ordering::Relaxed);
-        let index = Compatibility::of(dictionary) as usize;
-        let has_changed = self.current.swap(index, Ordering::Relaxed) != index;
         let overridden = self.with_overrides_of(dictionary);
-        self.compression.store(overridden.memory_compress as usize, Ordering::Relaxed);
+        self.compression.store(overridden.memory.compress as usize, Ordering::Relaxed);
         self.keep_flushed_ms.store(overridden.recovery.keep_flushed.as_millis() as u64, Ordering::Relaxed);
         self.redis_version.store(RedisVersion::of(dictionary).to_number(), Ordering::Relaxed);
-        has_changed
     }
 
     /// Derives the limits from that of a container which so many nodes share. Returns whether it has changed.
     pub fn follow_container(&self, limit: Option<u64>, nodes: usize) -> bool {
-        let first = self.by_container[AT_START].get().expect("set at the start");
-        let own = &first[Compatibility::NEWEST as usize].settings;
+        let own = &self.by_container[AT_START].get().expect("set at the start").settings;
         let (index, rounded) = match limit {
             _ if limit.map(|limit| limit as usize / nodes.max(1)) == own.container_share() => (AT_START, None),
             None => (UNLIMITED, None),
@@ -94,12 +82,12 @@ impl NodeSettings {
             }
         };
         let container = rounded.map(|limit| Container::new(limit, nodes));
-        self.by_container[index].get_or_init(|| variants(&own.in_container(container), &self.me));
+        self.by_container[index].get_or_init(|| variant(own.in_container(container), &self.me));
         self.container.swap(index, Ordering::AcqRel) != index
     }
 
     /// The settings with the values that an operator has set for all nodes.
-    pub fn with_overrides_of(&self, dictionary: &Dictionary) -> Cow<'_, AllSettings> {
+    pub fn with_overrides_of(&self, dictionary: &Dictionary) -> Cow<'_, Settings> {
         let mut settings = Cow::Borrowed(&**self);
         for (key, value) in dictionary.operations().overrides() {
             // The node that took the order has checked the value. Only a later release could store one that is invalid here.
@@ -120,18 +108,13 @@ impl NodeSettings {
 
     /// This node's `memory.compress` after an operator's change of a mesh-wide setting. None if the
     /// change does not decide it, or is invalid.
-    pub fn compression_after(&self, dictionary: &Dictionary, key: &str, value: &str) -> Option<CompressionMode> {
+    pub fn compression_after(&self, key: &str, value: &str) -> Option<CompressionMode> {
         match key {
-            CompressionMode::KEY if value == DEFAULT => Some(self.memory_compress),
+            CompressionMode::KEY if value == DEFAULT => Some(self.memory.compress),
             CompressionMode::KEY => {
-                let mut changed = AllSettings::default();
+                let mut changed = Settings::default();
                 changed.set(key, value).ok()?;
-                Some(changed.memory_compress)
-            }
-            Compatibility::KEY if !dictionary.operations().overrides().contains_key(CompressionMode::KEY) => {
-                let compatibility: Compatibility = value.parse().ok()?;
-                let mode = self.variants()[compatibility as usize].settings.memory_compress;
-                (mode != self.memory_compress).then_some(mode)
+                Some(changed.memory.compress)
             }
             _ => None,
         }
@@ -140,11 +123,6 @@ impl NodeSettings {
     /// The reported Redis version as a number, which every script gets.
     pub fn redis_version(&self) -> u32 {
         self.redis_version.load(Ordering::Relaxed)
-    }
-
-    /// The settings as a new mesh would use them.
-    pub(super) fn with_newest_defaults(&self) -> &AllSettings {
-        &self.variants()[Compatibility::NEWEST as usize].settings
     }
 
     /// This node as commands report it.
@@ -165,11 +143,10 @@ impl NodeSettings {
 
     /// The limits for a worker that adopts this dictionary, which may be older than the node's latest.
     pub fn limits_in(&self, dictionary: &Dictionary) -> OwnLimits {
-        let settings = &self.variants()[Compatibility::of(dictionary) as usize].settings;
-        self.limits_of(settings, settings.park(dictionary.settings.timing.failure_timeout))
+        self.limits_of(self, Settings::park(self, dictionary.settings.timing.failure_timeout))
     }
 
-    fn limits_of(&self, settings: &AllSettings, park: Duration) -> OwnLimits {
+    fn limits_of(&self, settings: &Settings, park: Duration) -> OwnLimits {
         let ScriptSettings { time_limit: time, memory_limit: memory } = settings.scripts;
         let node_memory = Some(settings.memory.max).filter(|bytes| *bytes > 0);
         OwnLimits {
@@ -181,33 +158,25 @@ impl NodeSettings {
     }
 
     #[inline]
-    fn variants(&self) -> &Variants {
-        self.by_container[self.container.load(Ordering::Acquire)].get().expect("set before its index")
-    }
-
-    #[inline]
     fn variant(&self) -> &Variant {
-        &self.variants()[self.current.load(Ordering::Relaxed)]
+        self.by_container[self.container.load(Ordering::Acquire)].get().expect("set before its index")
     }
 }
 
 impl Deref for NodeSettings {
-    type Target = AllSettings;
+    type Target = Settings;
 
     #[inline]
-    fn deref(&self) -> &AllSettings {
+    fn deref(&self) -> &Settings {
         &self.variant().settings
     }
 }
 
-fn variants(own: &AllSettings, me: &NodeDescriptor) -> Variants {
-    Box::new(Compatibility::ALL.map(|compatibility| {
-        let settings = own.with_defaults_of(compatibility);
-        Variant { identity: Arc::new(identity(&settings, me)), settings }
-    }))
+fn variant(settings: Settings, me: &NodeDescriptor) -> Box<Variant> {
+    Box::new(Variant { identity: Arc::new(identity(&settings, me)), settings })
 }
 
-fn identity(settings: &AllSettings, me: &NodeDescriptor) -> Identity {
+fn identity(settings: &Settings, me: &NodeDescriptor) -> Identity {
     Identity {
         node: me.id,
         incarnation: me.incarnation,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyval_acl::Users;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 use super::Node;
 use crate::actors::runtime::mailbox::deliver;

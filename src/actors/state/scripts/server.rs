@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use keyval_acl::{KeyAccess, User};
 use keyval_broker::Scope;
-use keyval_control::dictionary::scripts::EvictionRisk;
+use keyval_dictionary::scripts::EvictionRisk;
 use keyval_dispatch::pubsub::Command;
 use keyval_dispatch::view::ConnectionState;
-use keyval_dispatch::{Flags, IndexAccess, Spec, Work, acl, errors, find, with_categories_of};
+use keyval_dispatch::{Flags, IndexAccess, Spec, Work, acl, errors, find};
 use keyval_engine::commands::Args;
 use keyval_engine::commands::scripting::{Server, Sha};
 use keyval_engine::commands::visibility::filter_channels;
@@ -124,7 +124,7 @@ impl Server for ScriptServer {
     fn query(&self, args: Args<'_>, database: Database, caller: Option<(&[u8], &User)>) -> Option<Reply> {
         let arguments: Vec<Bytes> = args.0.iter().copied().map(Bytes::copy_from_slice).collect();
         let spec = match find(&arguments) {
-            Ok(spec) if spec.takes(arguments.len()) => with_categories_of(spec, self.node.settings.compatibility),
+            Ok(spec) if spec.takes(arguments.len()) => spec,
             Ok(_) => return Some(Reply::error("ERR Wrong number of args calling command from script")),
             Err(error) => return Some(error),
         };

@@ -5,7 +5,7 @@ use std::sync::Weak;
 use std::thread;
 use std::time::Duration;
 
-use keyval_settings::{AllSettings, Secret, read_optional_secret, read_secret};
+use keyval_settings::{Secret, Settings, read_optional_secret, read_secret};
 
 use super::{MeshSecrets, Secrets};
 
@@ -20,11 +20,11 @@ struct Files {
 }
 
 /// Starts a thread that follows the files, if there are any.
-pub(super) fn watch(settings: &AllSettings, initial: Secrets, secrets: Weak<MeshSecrets>) {
+pub(super) fn watch(settings: &Settings, initial: Secrets, secrets: Weak<MeshSecrets>) {
     let files = Files {
         current: settings.mesh.secret_file.clone(),
-        next: settings.mesh_next_secret_file.clone(),
-        previous: settings.mesh_previous_secret_file.clone(),
+        next: settings.mesh.next_secret_file.clone(),
+        previous: settings.mesh.previous_secret_file.clone(),
         initial,
     };
     if files.current.is_some() || files.next.is_some() || files.previous.is_some() {

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyval_messages::node::secrets::SecretProofs;
-use keyval_settings::{AllSettings, Secret};
+use keyval_settings::{Secret, Settings};
 use keyval_types::{Instant, NodeId};
 use tokio::sync::{Notify, oneshot};
 
@@ -83,12 +83,12 @@ pub struct MeshSecrets {
 
 impl MeshSecrets {
     /// Takes the secrets from the settings, and starts watching those that come from files.
-    pub fn open(settings: &AllSettings) -> Arc<Self> {
+    pub fn open(settings: &Settings) -> Arc<Self> {
         let secrets = Secrets {
             current: settings.mesh.secret.clone(),
-            next: settings.mesh_next_secret.clone(),
-            previous: settings.mesh_previous_secret.clone(),
-            is_optional: settings.mesh_secret_optional,
+            next: settings.mesh.next_secret.clone(),
+            previous: settings.mesh.previous_secret.clone(),
+            is_optional: settings.mesh.secret_optional,
         };
         let opened = Arc::new(Self::new(secrets.clone()));
         files::watch(settings, secrets, Arc::downgrade(&opened));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_control::incidents::{Detector, Reading, is_alarming, is_explained};
+use keyval_dictionary::incidents::{Detector, Reading, is_alarming, is_explained};
 use keyval_dispatch::mesh;
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
@@ -42,8 +42,7 @@ pub(super) async fn run(node: Arc<Node>) {
             is_commander: node.is_commander(),
             ..node.activity.samples.take()
         };
-        let level = published.map(|it| it.dictionary.feature_level());
-        for report in detector.step(reading).into_iter().filter(|it| level >= Some(it.symptom.feature_level())) {
+        for report in detector.step(reading) {
             let _ = reports.try_send(report);
         }
     }

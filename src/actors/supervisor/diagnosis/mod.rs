@@ -10,7 +10,7 @@ mod webhook;
 
 use std::sync::Arc;
 
-use keyval_control::incidents::{IncidentStatus, Reporter};
+use keyval_dictionary::incidents::{IncidentStatus, Reporter};
 
 use crate::actors::client::admin::with_view;
 use crate::actors::control::usage;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use futures_util::future::join_all;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_dispatch::{keys, lookup, resolve};
 use keyval_messages::node::traces::{Phase, PhaseTime, Trace, TraceCommand, TracedCommand};
 use keyval_os::files;

@@ -46,19 +46,3 @@ fn an_overflow_of_the_replica_output_buffer_is_named_after_one_synchronization()
     );
     assert!(client.text(&["INFO", "stats"]).unwrap().contains("sync_full:1\r"));
 }
-
-#[test]
-fn a_mesh_with_the_defaults_of_0_2_gets_only_the_data() {
-    let Some(path) = Program::Valkey.find() else { return };
-    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &["--notify-keyspace-events", "Ex"]));
-    let at = &mesh.nodes[0].client;
-    run(&mut server.client(), "ACL SETUSER shop on >secret ~shop:* +@read");
-    run(&mut connect(at), "MESH CONFIGURE compatibility 0.2");
-
-    let stderr = Tool::start(&server.address, at, &["--scan"]).succeeds().stderr();
-    assert!(stderr.contains("users are not copied") && stderr.contains("events (xE) is not copied"), "{stderr}");
-    let client = &mut connect(at);
-    let events = client.call(&["CONFIG", "GET", "notify-keyspace-events"]).unwrap();
-    assert_eq!(events, Reply::Array(vec![Reply::Bulk("notify-keyspace-events".into()), Reply::Bulk("".into())]));
-    assert!(client.call(&["AUTH", "shop", "secret"]).is_err());
-}

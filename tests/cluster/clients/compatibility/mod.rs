@@ -6,7 +6,6 @@ mod discovery;
 mod keyspace_events;
 mod libraries;
 mod migration;
-mod old_defaults;
 mod parameters;
 mod scripts;
 mod server_files;

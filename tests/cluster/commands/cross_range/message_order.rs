@@ -1,7 +1,7 @@
 //! The messages of one connection keep their order, whichever nodes they leave from.
 
 use super::*;
-use crate::proxy::Weather;
+use crate::proxy::LinkState;
 
 /// Publishes its argument from the head of its key.
 const SCRIPT: &str = "redis.call('SET',KEYS[1],1)return(redis.call('PUBLISH','news',ARGV[1]))";
@@ -55,7 +55,7 @@ fn no_message_overtakes_an_earlier_one_on_a_slow_link() {
     let (commands, mut subscribers) = (pairs.collect::<Vec<_>>(), [0, 1, 2].map(|node| subscribe(&mesh, node)));
     let proxy = mesh.proxy.as_ref().expect("this mesh has one");
     for (from, to) in [(0, 2), (1, 2), (2, 1)] {
-        proxy.set(from, to, Weather { cut: false, delay: Duration::from_millis(30) });
+        proxy.set(from, to, LinkState { cut: false, delay: Duration::from_millis(30) });
         expect_order(client, &mut subscribers, &commands);
         proxy.heal();
     }

@@ -105,11 +105,9 @@ fn a_series_of_multi_key_commands_keeps_its_place_among_other_commands() {
 }
 
 #[test]
-fn only_the_split_form_of_a_write_is_no_transaction() {
-    for (form, is_transaction) in [("atomic", true), ("split", false)] {
-        let mesh = start_apart(plan(1, 1).with("KEYVAL__CLIENT__MULTI_KEY", form));
-        let client = &mut connect(&mesh, 0);
-        expect(client, &[("CONFIG SET slowlog-log-slower-than 0", "OK"), ("MSET a 1 b 2;MGET a b", "OK [1 2]")]);
-        assert_eq!(pipeline(client, "SLOWLOG GET").contains("MSET a 1 b 2 (cross-range: ranges=2"), is_transaction);
-    }
+fn a_write_to_several_shards_is_a_transaction_also_with_the_retired_setting() {
+    let mesh = start_apart(plan(1, 1).with("KEYVAL__CLIENT__MULTI_KEY", "split"));
+    let client = &mut connect(&mesh, 0);
+    expect(client, &[("CONFIG SET slowlog-log-slower-than 0", "OK"), ("MSET a 1 b 2;MGET a b", "OK [1 2]")]);
+    assert!(pipeline(client, "SLOWLOG GET").contains("MSET a 1 b 2 (cross-range: ranges=2"));
 }

@@ -211,6 +211,4 @@ fn glide_gets_the_arrays_of_resp2_unless_the_mesh_keeps_older_defaults() {
         lines.find(|line| line == "+OK").and_then(|_| lines.next()?.chars().next())
     };
     assert_eq!(["GlidePySync(langchain-aws)", "redis-py"].map(reply_type), [Some('*'), Some('%')]);
-    mesh.ctl(0, &["compatibility", "0.6"]).expect("a report");
-    until("GLIDE gets a map", PATIENCE, || reply_type("GlidePy") == Some('%'));
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::thread;
 
 use bytes::{Bytes, BytesMut};
-use keyval::resp::{self, Protocol};
 use keyval_client::command;
 use keyval_messages::client::Reply;
+use keyval_resp::{self as resp, Protocol};
 
 /// Sends a command to the server behind the proxy, and returns the reply.
 pub type Forward<'a> = &'a mut dyn FnMut(&[Bytes]) -> Reply;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::crowd::Progress;
 use super::{NODES, PATIENCE};
 use crate::mesh::{Mesh, until_every};
-use crate::proxy::Weather;
+use crate::proxy::LinkState;
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -60,7 +60,7 @@ pub fn freeze_until_replaced(mesh: &Mesh, node: usize) {
 pub fn lose_messages(mesh: &Mesh, directions: &[(usize, usize)], duration: Duration) {
     let proxy = mesh.proxy.as_ref().expect("the mesh has faults");
     for &(from, to) in directions {
-        proxy.set(from, to, Weather { cut: true, ..Weather::default() });
+        proxy.set(from, to, LinkState { cut: true, ..LinkState::default() });
     }
     std::thread::sleep(duration); // deliberate delay: the length of the fault
     for &(from, to) in directions {

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, until};
-use crate::proxy::Weather;
+use crate::proxy::LinkState;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -102,7 +102,7 @@ fn view(mesh: &Mesh, node: usize, view: &str) -> Value {
 
 /// Holds back everything that one node sends to another, until the proxy is healed.
 fn cut(mesh: &Mesh, from: usize, to: usize) {
-    mesh.proxy.as_ref().expect("the mesh has a proxy").set(from, to, Weather { cut: true, ..Weather::default() });
+    mesh.proxy.as_ref().expect("the mesh has a proxy").set(from, to, LinkState { cut: true, ..LinkState::default() });
 }
 
 fn heal(mesh: &Mesh) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{TIMEOUT, Writer, entry, has_incident, has_problem, is_replaced, packed_and_spread, view};
 use crate::mesh::{Mesh, Plan, until};
-use crate::proxy::Weather;
+use crate::proxy::LinkState;
 
 const NODES: usize = 3;
 
@@ -25,7 +25,7 @@ fn replace_slow_replica(spread: &str, place_in_chain: usize, round_trip: Duratio
     let others = mesh.others(slow);
     let writers: Vec<Writer> = others.iter().map(|node| Writer::start(mesh.client(*node))).collect();
     // The proxy delays by three fifths of its limit on average, in each direction.
-    let weather = Weather { cut: false, delay: round_trip * 5 / 6 };
+    let weather = LinkState { cut: false, delay: round_trip * 5 / 6 };
     let proxy = mesh.proxy.as_ref().unwrap();
     for other in &others {
         proxy.set(slow, *other, weather);

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
 use hdrhistogram::Histogram;
-use keyval::cli::chaos::route::{Manners, Route};
+use keyval_client::{ConnectOptions, SlotMap};
 use keyval_messages::client::Reply;
 use keyval_resp as resp;
 use keyval_types::Slot;
@@ -199,7 +199,7 @@ struct Connection {
 struct Client {
     number: usize,
     shared: Arc<Shared>,
-    route: Arc<Route>,
+    route: Arc<SlotMap>,
     state: Rc<RefCell<State>>,
     random: ChaCha8Rng,
     refreshed: Instant,
@@ -219,14 +219,14 @@ struct State {
 
 impl Client {
     fn new(number: usize, shared: Arc<Shared>, addresses: Vec<String>) -> Self {
-        let manners = Manners { password: None, patience: Duration::from_secs(3) };
+        let manners = ConnectOptions { password: None, patience: Duration::from_secs(3) };
         let busy = vec![false; shared.plan.keys as usize];
         let state = Rc::new(RefCell::new(State { busy, ..State::default() }));
         let random = ChaCha8Rng::seed_from_u64(number as u64);
         Self {
             number,
             shared,
-            route: Arc::new(Route::new(addresses, manners)),
+            route: Arc::new(SlotMap::new(addresses, manners)),
             state,
             random,
             refreshed: Instant::now(),
@@ -385,7 +385,7 @@ impl State {
 /// Reads and checks the replies of one connection.
 struct ReplyReader {
     shared: Arc<Shared>,
-    route: Arc<Route>,
+    route: Arc<SlotMap>,
     state: Rc<RefCell<State>>,
     connection: Rc<RefCell<Connection>>,
     address: String,

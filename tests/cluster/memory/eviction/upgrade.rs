@@ -1,4 +1,4 @@
-//! A full cache with long lists and sorted sets is upgraded node by node from 0.6.0.
+//! A full cache with long lists and sorted sets is upgraded node by node from 0.7.0.
 
 use std::ops::Range;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::commands::cross_range::connect;
 use crate::commands::cross_range::loads::bystander::alongside;
 use crate::commands::cross_range::loads::{fill, texts};
 use crate::mesh::{Mesh, binary, until_every};
-use crate::upgrades::releases::V0_6;
+use crate::upgrades::releases::V0_7;
 use crate::upgrades::rolling::replace;
 
 const MAX: usize = 64 << 20;
@@ -79,7 +79,7 @@ fn write_steadily(mut client: Client, prefix: &str, is_running: &dyn Fn() -> boo
     }
 }
 
-/// Writes a share of `memory.max`, given in percent, to a cache that may have nodes of 0.6.0.
+/// Writes a share of `memory.max`, given in percent, to a cache that may have nodes of 0.7.0.
 fn add_to_cache(client: &mut Client, prefix: &str, percent: usize) {
     (0..values_in(percent, MAX)).for_each(|number| write(client, &set(prefix, number, EXPIRY)));
 }
@@ -91,10 +91,10 @@ fn until_fully_replicated(mesh: &Mesh) {
     });
 }
 
-fn start_full_mesh_of_0_6_0() -> Mesh {
+fn start_full_mesh_of_0_7_0() -> Mesh {
     let plan = plan(NODES.len(), 2, MAX, "volatile-lru").with("KEYVAL__ARCHIVE__MODE", "behind");
     let mut mesh = Mesh::without_nodes(plan);
-    mesh.binary = V0_6.binary();
+    mesh.binary = V0_7.binary();
     for _ in NODES {
         mesh.add(0);
     }
@@ -109,8 +109,8 @@ fn start_full_mesh_of_0_6_0() -> Mesh {
 
 #[test]
 #[ignore = "weekly: make test-weekly"]
-fn a_full_cache_of_0_6_0_keeps_its_limit_and_its_collections_through_an_upgrade() {
-    let mut mesh = start_full_mesh_of_0_6_0();
+fn a_full_cache_of_0_7_0_keeps_its_limit_and_its_collections_through_an_upgrade() {
+    let mut mesh = start_full_mesh_of_0_7_0();
     let mut first = 0;
     for node in NODES {
         let (writer, prefix) = (connect(&mesh, mesh.others(node)[0]), format!("during:{node}:"));

@@ -10,20 +10,6 @@ const RELEASED: &str = "uptime_seconds memory_resident_bytes cpu_seconds_total c
     archive_behind_bytes term dictionary_version roster_nodes commanding ranges_headed";
 
 #[test]
-fn a_node_answers_and_counts_the_single_writes_of_which_it_is_the_tail() {
-    let mesh = start(plan(2).spread());
-    let (mut client, mut keys) = (connect(&mesh.nodes[0].client, 0), 0..);
-    until("a tail answers", PATIENCE, || {
-        for key in keys.by_ref().take(16) {
-            assert_eq!(ask(&mut client, &format!("SET k{key} v")), "OK");
-            assert_eq!(ask(&mut client, &format!("GET k{key}")), "v");
-        }
-        Scrape::of_node(&mesh, 0).get("keyval_tail_replies_total") > 0.0
-    });
-    assert_eq!(Scrape::of_node(&mesh, 1).get("keyval_tail_replies_total"), 0.0);
-}
-
-#[test]
 fn metrics_count_commands_keep_their_released_names_and_pass_promtool() {
     let mesh = start(plan(2));
     send_traffic(&mesh);

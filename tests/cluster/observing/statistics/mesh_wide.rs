@@ -45,13 +45,16 @@ fn the_node_without_data_reports_a_full_mesh_unless_it_is_asked_for_itself() {
     let is_empty = |client: &mut Client, command: &str| field(client, command, "used_memory") < LIMIT / 10;
     assert!(is_empty(&mut connect(&node.client, 0), "INFO node"));
     assert!(is_empty(&mut connect(&node.cluster, 0), "INFO"));
-    assert!(is_empty(&mut connect(&node.client, 0), "INFO server memory stats commandstats"), "the tools of 0.6.0");
     let mut exporter = connect(&node.client, 0);
     expect(&mut exporter, &[("CLIENT SETNAME redis_exporter", "OK")]);
     assert!(is_empty(&mut exporter, "INFO ALL") && !ask(&mut exporter, "INFO ALL").contains("db0:"));
+}
 
-    mesh.ctl(0, &["compatibility", "0.6"]).expect("a report");
-    until("an older mesh reports the node", PATIENCE, || is_empty(&mut connect(&node.client, 0), "INFO"));
+#[test]
+fn with_the_scope_of_a_node_info_describes_that_node_and_counts_all_keys() {
+    let (mesh, spare) = filled_by_a_queue(plan(3, 2).with_spread("never").with("KEYVAL__CLIENT__INFO_SCOPE", "node"));
+    let node = &mesh.nodes[spare];
+    assert!(field(&mut connect(&node.client, 0), "INFO", "used_memory") < LIMIT / 10);
     assert_eq!(field(&mut connect(&node.client, 0), "INFO", "db0:keys"), 1);
 }
 

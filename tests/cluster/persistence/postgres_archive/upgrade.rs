@@ -3,7 +3,7 @@
 use super::*;
 use crate::copying::backup::{keyval, verify};
 use crate::upgrades::fixture::unpack;
-use crate::upgrades::rolling::builds;
+use crate::upgrades::releases::V0_7;
 
 /// `tests/fixtures/generate-postgres.sh` made the fixtures.
 fn assert_fixture_opens(name: &str, format: i64) {
@@ -82,21 +82,21 @@ fn a_database_of_0_7_0_opens_whole() {
 fn a_released_mesh_keeps_working_beside_an_upgraded_one() {
     let Some(server) = Server::start() else { return };
     let (mut released, mut keys) = (Mesh::without_nodes(plan(1, 1, &server.url(), "through")), Keys::new());
-    released.binary = builds().0;
+    released.binary = V0_7.binary();
     released.add(0);
     released.until_well(0, 1, TIMEOUT);
     set(&released, &mut keys, numbered("before", 30));
     released.kill(0);
 
     // A second `Mesh` could deadlock waiting for its share of the machine, so the other mesh is a single node started by hand.
-    released.binary = builds().1;
+    released.binary = crate::mesh::binary().into();
     let other = released.add_with(0, &[("KEYVAL__MESH__JOIN", "")]);
     released.until_well(other, 1, TIMEOUT);
     let key = incompressible(1, 3_000);
     assert_eq!(released.ask(other, &["SET", &key, "1"]).expect("a reply"), Reply::Simple("OK".into()));
     released.kill(other);
 
-    released.binary = builds().0;
+    released.binary = V0_7.binary();
     released.nodes.truncate(1);
     released.restart(0);
     released.until_well(0, 1, TIMEOUT);

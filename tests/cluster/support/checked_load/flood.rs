@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use keyval::cli::chaos::route::Route;
+use keyval_client::SlotMap;
 use keyval_types::Slot;
 
 use super::{PATIENCE, route};
@@ -104,7 +104,7 @@ fn name(number: u64) -> String {
 
 /// One writer.
 struct Writer {
-    route: Arc<Route>,
+    route: Arc<SlotMap>,
     connections: BTreeMap<String, Client>,
     kept: Vec<u64>,
 }

@@ -1,4 +1,4 @@
-//! Runs the clients of `keyval chaos` against a test's mesh, and fails the test on any violation. `flood` writes at full speed.
+//! Runs the clients of `keyval-lab chaos` against a test's mesh, and fails the test on any violation. `flood` writes at full speed.
 
 mod flood;
 
@@ -6,15 +6,15 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyval::cli::chaos::account;
-use keyval::cli::chaos::route::{Manners, Route};
-use keyval::cli::chaos::siege::{Load, Siege as Workload};
-use keyval::cli::chaos::verdict::Verdict;
+use keyval_chaos::history;
+use keyval_chaos::verdict::Verdict;
+use keyval_chaos::workload::{Load, Workload};
+use keyval_client::{ConnectOptions, SlotMap};
 use keyval_sim::clock::Time;
 
 use crate::mesh::{Mesh, until};
-pub use account::Gap;
 pub use flood::{Flood, missing};
+pub use history::Gap;
 
 /// How long a writer waits for a reply.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -29,9 +29,9 @@ const READERS: usize = 4;
 static WORKLOADS: AtomicUsize = AtomicUsize::new(0);
 
 /// Routes keys to the cluster ports of a mesh.
-fn route(mesh: &Mesh) -> Route {
+fn route(mesh: &Mesh) -> SlotMap {
     let addresses = mesh.nodes.iter().map(|node| node.cluster.clone()).collect();
-    Route::new(addresses, Manners { password: None, patience: PATIENCE })
+    SlotMap::new(addresses, ConnectOptions { password: None, patience: PATIENCE })
 }
 
 /// Clients that write and read continuously, and record their history.
@@ -69,7 +69,7 @@ impl Deref for CheckedLoad {
 }
 
 /// The recorded history of all operations.
-pub struct Account(account::Account);
+pub struct Account(history::History);
 
 impl Account {
     /// The longest time without an acknowledged write to some key, among the gaps that had not ended before `after`.
@@ -90,9 +90,9 @@ impl Account {
 }
 
 impl Deref for Account {
-    type Target = account::Account;
+    type Target = history::History;
 
-    fn deref(&self) -> &account::Account {
+    fn deref(&self) -> &history::History {
         &self.0
     }
 }

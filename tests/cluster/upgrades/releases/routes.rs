@@ -7,20 +7,18 @@ use std::time::Duration;
 
 use super::data::{PATIENCE, add_group, connect, fill, plan, play_round, run, start};
 use super::tools::{Mirror, contents, current, tool};
-use super::{Release, V0_5, V0_6};
+use super::{V0_6, V0_7};
 use crate::mesh::{Mesh, Plan, until};
 use crate::observing::events::ask_json;
 use crate::postgres::Server;
-
-const RELEASES: [Release; 2] = [V0_5, V0_6];
 
 /// Strings, packed and large collections, a packed hash with expiries, tombstones, the log of a
 /// Bloom filter, dropped collections, a key group and a pinned database.
 fn start_source(plan: Plan) -> Mesh {
     let mesh = start(plan);
-    fill(&mut connect(&mesh), V0_6);
+    fill(&mut connect(&mesh));
     add_group(&mesh);
-    (1..3).for_each(|round| play_round(&mut connect(&mesh), V0_6, round));
+    (1..3).for_each(|round| play_round(&mut connect(&mesh), round));
     run(&mut connect(&mesh), "HPEXPIREAT large-hash 4102444800000 FIELDS 1 e0");
     mesh
 }
@@ -46,22 +44,20 @@ fn released_tools_copy_every_form_from_a_running_mesh_and_undo_its_flush() {
     let source = start_source(plan(1));
     let target = start(plan(1));
     let expected = summary(&source);
-    for release in RELEASES {
-        let program = &release.binary();
-        for (make, load, name) in [("export", "ctl import", "keys.jsonl"), ("backup", "restore", "backup")] {
-            let path = target.folder().join(format!("{}-{name}", release.version));
-            tool(program, &["ctl", make], &path, &source);
-            tool(program, &load.split(' ').collect::<Vec<_>>(), &path, &target);
-            assert_eq!(summary(&target), expected, "the {make} of {}", release.version);
-            run(&mut connect(&target), "FLUSHALL");
-        }
-        let mirror = Mirror::start(program, &source, &target);
-        until("the mirror runs", PATIENCE, || contents(&target).0 > 0);
-        mirror.cut_over();
-        assert_eq!(summary(&target), expected, "the mirror of {}", release.version);
+    let program = &V0_7.binary();
+    for (make, load, name) in [("export", "ctl import", "keys.jsonl"), ("backup", "restore", "backup")] {
+        let path = target.folder().join(format!("{}-{name}", V0_7.version));
+        tool(program, &["ctl", make], &path, &source);
+        tool(program, &load.split(' ').collect::<Vec<_>>(), &path, &target);
+        assert_eq!(summary(&target), expected, "the {make} of {}", V0_7.version);
         run(&mut connect(&target), "FLUSHALL");
     }
-    for release in RELEASES {
+    let mirror = Mirror::start(program, &source, &target);
+    until("the mirror runs", PATIENCE, || contents(&target).0 > 0);
+    mirror.cut_over();
+    assert_eq!(summary(&target), expected, "the mirror of {}", V0_7.version);
+    run(&mut connect(&target), "FLUSHALL");
+    for release in [V0_6, V0_7] {
         run(&mut connect(&source), "MESH FLUSHED ERASE");
         let since = (std::time::UNIX_EPOCH.elapsed().expect("a clock").as_millis()).to_string();
         run(&mut connect(&source), "FLUSHALL");
@@ -86,12 +82,11 @@ fn released_tools_read_a_backup_and_a_log_rightly_or_fail() {
         ask_json(&source, 0, &["MESH", "STATUS"])["followers"][0]["as_of_ms"].as_u64() > cut_ms
     });
     let target = start(plan(1));
-    for release in RELEASES {
+    for release in [V0_6, V0_7] {
         for arguments in [&[text(&backup)][..], &[text(&log), "--to", "latest"]] {
             let is_restored =
                 succeeds(&release.binary(), &[&["restore", "--at", &target.nodes[0].client], arguments].concat());
-            assert_eq!(is_restored, release.level >= V0_6.level, "{arguments:?} with {}", release.version);
-            assert!(!is_restored || summary(&target) == expected, "{arguments:?} with {}", release.version);
+            assert!(is_restored && summary(&target) == expected, "{arguments:?} with {}", release.version);
             run(&mut connect(&target), "FLUSHALL");
         }
     }
@@ -114,10 +109,10 @@ fn released_tools_read_a_postgresql_archive_rightly_or_fail() {
         let expected = summary(&source);
         let id = ask_json(&source, 0, &["MESH", "STATUS"])["mesh"].as_str().expect("an id").to_owned();
         drop(source);
-        for program in [V0_5.binary(), V0_6.binary(), current().into()] {
+        for program in [V0_6.binary(), V0_7.binary(), current().into()] {
             let is_restored = succeeds(&program, &["restore", &url, "--mesh", &id, "--at", &target.nodes[0].client]);
             assert!(!is_restored || summary(&target) == expected, "{program:?}, shared: {is_shared}");
-            assert!(is_restored || program != current() && (is_shared || program == V0_5.binary()), "{program:?}");
+            assert!(is_restored || program != current() && is_shared, "{program:?}");
             run(&mut connect(&target), "FLUSHALL");
         }
     }
@@ -135,7 +130,7 @@ fn released_tools_dump_a_data_directory_rightly_or_fail() {
         source.kill_all();
         let file = source.folder().join("keys.jsonl");
         let dump = ["dump", text(&source.nodes[0].data_dir), "--keys", text(&file)];
-        for program in [V0_5.binary(), V0_6.binary(), current().into()] {
+        for program in [V0_6.binary(), V0_7.binary(), current().into()] {
             if succeeds(&program, &dump) || program == current() {
                 tool(current(), &["ctl", "import"], &file, &target);
                 assert_eq!(summary(&target), expected, "{program:?}");
@@ -159,10 +154,10 @@ fn a_dump_without_a_dictionary_fails() {
 
 #[test]
 #[ignore = "upgrade: make test-long"]
-fn a_mirror_creates_an_index_once_although_its_target_lists_it_in_other_words() {
+fn a_mirror_creates_an_index_once_in_a_target_of_an_older_release() {
     let source = start(plan(1));
     let mut target = Mesh::without_nodes(plan(1));
-    target.binary = V0_5.binary();
+    target.binary = V0_6.binary();
     target.add(0);
     target.until_well(0, 1, PATIENCE);
     let client = &mut connect(&source);

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::data::{PATIENCE, ROUND_KEY, add_group, connect, fill, plan, play_round, run, start};
-use super::{Release, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7};
+use super::{V0_6, V0_7};
 use crate::copying::backup::json;
 use crate::mesh::{Mesh, binary, until};
 use crate::support::background_threads::BackgroundThreads;
@@ -71,15 +71,12 @@ impl Drop for Mirror {
     }
 }
 
-/// Has a program copy a mesh with the types of a release, first at rest and then during writes.
-fn check_copies(program: &Path, source: &Mesh, release: Release) {
+/// Has a program copy a mesh, first at rest and then during writes.
+fn check_copies(program: &Path, source: &Mesh) {
     let target = start(plan(1).with_spread("auto"));
     let path = |name: &str, index: usize| target.folder().join(format!("{name}-{index}"));
-    let has_mirror = release.level >= V0_3.level;
-    fill(&mut connect(source), release);
-    if has_mirror {
-        add_group(source);
-    }
+    fill(&mut connect(source));
+    add_group(source);
     tool(current(), &["ctl", "export"], &path("base", 0), source);
     for (index, (make, _)) in COPIES.into_iter().enumerate() {
         tool(program, make, &path("resting", index), source);
@@ -90,23 +87,21 @@ fn check_copies(program: &Path, source: &Mesh, release: Release) {
         scope.spawn(move || {
             let client = &mut connect(source);
             for round in (1..).take_while(|_| !stop_signal.is_set()) {
-                play_round(client, release, round);
+                play_round(client, round);
                 thread::sleep(Duration::from_millis(50)); // deliberate delay: it bounds the rate
             }
         });
         until("the writes have begun", PATIENCE, || round_in(source) > 0);
-        let mirror = has_mirror.then(|| Mirror::start(program, source, &target));
+        let mirror = Mirror::start(program, source, &target);
         for (index, (make, _)) in COPIES.into_iter().enumerate() {
             tool(program, make, &path("busy", index), source);
         }
         let round = round_in(source);
-        until("the mirror follows", PATIENCE, || !has_mirror || round_in(&target) > round + 2);
+        until("the mirror follows", PATIENCE, || round_in(&target) > round + 2);
         mirror
     });
-    if let Some(mirror) = mirror {
-        mirror.cut_over();
-        assert_eq!(contents(&target), contents(source), "the mirror");
-    }
+    mirror.cut_over();
+    assert_eq!(contents(&target), contents(source), "the mirror");
 
     for name in ["resting", "busy"] {
         for (index, (_, words)) in COPIES.into_iter().enumerate() {
@@ -118,77 +113,29 @@ fn check_copies(program: &Path, source: &Mesh, release: Release) {
             assert_eq!(rounds > 0, name == "busy");
             load(current(), &["ctl", "import"], &path("base", 0), &target);
             let client = &mut connect(&target);
-            (1..=rounds).for_each(|round| play_round(client, release, round));
+            (1..=rounds).for_each(|round| play_round(client, round));
             let expected = contents(&target);
             assert_eq!(found, [expected.clone(), expected], "{words:?} of the {name} mesh");
         }
     }
 }
 
-/// Checks that a release refuses a mesh after this command has run in it.
-fn check_refusal(release: Release, source: &Mesh, script: &str) {
-    run(&mut connect(source), script);
+#[test]
+#[ignore = "upgrade: make test-long"]
+fn the_tools_of_0_6_0_are_told_to_upgrade() {
+    let source = start(plan(1));
+    run(&mut connect(&source), "SET key value");
     for (index, (make, _)) in COPIES.into_iter().enumerate() {
         let path = source.folder().join(format!("refused-{index}"));
-        let output = command(&release.binary(), make, &path, source).output().expect("it starts");
-        assert!(!output.status.success() && format!("{output:?}").contains("only a newer keyval"), "{output:?}");
+        let output = command(&V0_6.binary(), make, &path, &source).output().expect("it starts");
+        assert!(!output.status.success() && format!("{output:?}").contains("upgrade this tool"), "{output:?}");
     }
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn the_tools_of_0_1_0_copy_a_spread_mesh_of_strings_and_refuse_other_types() {
-    let source = start(plan(3).spread());
-    check_copies(&V0_1.binary(), &source, V0_1);
-    check_refusal(V0_1, &source, "SADD newer a");
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn the_tools_of_0_2_0_copy_the_types_that_they_have_and_refuse_the_others() {
-    let source = start(plan(3).with_spread("auto"));
-    check_copies(&V0_2.binary(), &source, V0_2);
-    check_refusal(V0_2, &source, "BF.ADD newer a");
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn the_tools_of_0_3_0_copy_every_type() {
-    check_copies(&V0_3.binary(), &start(plan(3).with_spread("auto")), V0_3);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn the_tools_of_0_4_0_copy_every_type() {
-    check_copies(&V0_4.binary(), &start(plan(3).with_spread("auto")), V0_4);
-}
-
-#[test]
-#[ignore = "upgrade: make test-long"]
-fn the_tools_of_0_5_0_copy_every_type() {
-    check_copies(&V0_5.binary(), &start(plan(3).with_spread("auto")), V0_5);
-}
-
-#[test]
-#[ignore = "upgrade: make test-long"]
-fn the_tools_of_0_6_0_copy_every_type() {
-    check_copies(&V0_6.binary(), &start(plan(3).with_spread("auto")), V0_6);
 }
 
 #[test]
 #[ignore = "upgrade: make test-long"]
 fn the_tools_of_0_7_0_copy_every_type() {
-    check_copies(&V0_7.binary(), &start(plan(3).with_spread("auto")), V0_7);
-}
-
-#[test]
-#[ignore = "upgrade: make test-long"]
-fn the_tools_of_this_build_copy_every_type_from_a_mesh_of_0_6_0() {
-    let mut source = Mesh::without_nodes(plan(1));
-    source.binary = V0_6.binary();
-    source.add(0);
-    source.until_well(0, 1, PATIENCE);
-    check_copies(current(), &source, V0_6);
+    check_copies(&V0_7.binary(), &start(plan(3).with_spread("auto")));
 }
 
 #[test]
@@ -198,5 +145,5 @@ fn the_tools_of_this_build_copy_every_type_from_a_mesh_of_0_7_0() {
     source.binary = V0_7.binary();
     source.add(0);
     source.until_well(0, 1, PATIENCE);
-    check_copies(current(), &source, V0_7);
+    check_copies(current(), &source);
 }

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::Machine;
-use crate::dictionary::Dictionary;
-use crate::election::{Config, Effect, Election, Input, Proposed, Published, founding_save};
+use crate::election::{Config, Effect, Election, Input, Proposed, founding_save};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_messages::election::{ElectionMessage, JournalWrite, MessageKind, Recovered};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Addresses, Applied, Cause, Command, MemberState, MeshSettings, NodeDescriptor, Role};
+use keyval_types::Machine;
 use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, Timing, Version};
 
 pub const MS: u64 = 1_000_000;
@@ -230,7 +231,14 @@ impl Cluster {
         let state = self.node(node);
         assert!(state.machine.is_none());
         state.incarnation += 1;
-        let config = Config { me: id(node), role: state.role, timing, voters, seed: seed + state.incarnation };
+        let config = Config {
+            me: id(node),
+            incarnation: Incarnation(state.incarnation),
+            role: state.role,
+            timing,
+            voters,
+            seed: seed + state.incarnation,
+        };
         state.machine = Some(Election::new(config, state.disk.clone(), now));
         // The node's dictionary version may go back across a restart. That is safe, since the new incarnation holds no leases and
         // serves nothing yet.

@@ -196,10 +196,3 @@ fn a_node_fences_itself_when_the_commander_stops_renewing_its_lease() {
     let next = with_give_up(published(2, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO), None);
     assert_eq!(leases(&node.publish(next)).expect("leases are published").silent_after, None, "the setting may change");
 }
-
-#[test]
-fn a_grantor_waits_out_a_full_failure_timeout_while_older_nodes_may_hold_its_lease() {
-    let level = keyval_types::FeatureLevel::OBSERVABILITY;
-    let dictionary = Dictionary::bootstrap_at(level, MeshId(7), MeshSettings::default(), member(ONE).node);
-    assert_eq!(promise_length(&dictionary), Duration::from_millis(525));
-}

@@ -1,18 +1,15 @@
 //! Which links a node of a large mesh watches.
 
-use keyval_types::FeatureLevel;
-
 use super::*;
 
 /// A node that shares no chain with the node under test, and whose turn comes late.
 const FAR: NodeId = NodeId(5);
 
 /// Node 2 among `nodes`, which shares a chain with the commander only.
-fn node_among(nodes: u64, level: FeatureLevel) -> Node {
+fn node_among(nodes: u64) -> Node {
     let mut published = published(1, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO);
     let dictionary = Arc::make_mut(&mut published.dictionary);
     dictionary.roster.extend((4..=nodes).map(|id| (NodeId(id), member(NodeId(id)))));
-    *dictionary = dictionary.clone().with_feature_level(level);
     let mut node = Node::new(TWO);
     node.machine = node.machine.with_link_checks();
     node.publish(published);
@@ -44,8 +41,8 @@ fn keepalives(effects: &[Effect]) -> Vec<NodeId> {
     effects.iter().flat_map(peers).collect()
 }
 
-fn idle_messages(nodes: u64, level: FeatureLevel) -> usize {
-    let mut node = node_among(nodes, level);
+fn idle_messages(nodes: u64) -> usize {
+    let mut node = node_among(nodes);
     run(&mut node, 20, None);
     let effects = run(&mut node, 100, None);
     assert!(node.machine.measured_problems(node.now).is_empty() && node.machine.doubts().is_empty());
@@ -58,19 +55,12 @@ fn reports_far_link(node: &Node) -> bool {
 
 #[test]
 fn an_idle_node_sends_no_more_among_48_than_among_6() {
-    assert!(idle_messages(48, FeatureLevel::WATCHED_LINKS) <= idle_messages(6, FeatureLevel::WATCHED_LINKS));
-}
-
-#[test]
-fn every_link_is_watched_while_a_node_may_not_know_the_request() {
-    let mut node = node_among(24, FeatureLevel::PARTIAL_FAILURES);
-    run(&mut node, 20, None);
-    assert_eq!(keepalives(&run(&mut node, 1, None)).len(), 23);
+    assert!(idle_messages(48) <= idle_messages(6));
 }
 
 #[test]
 fn a_broken_link_is_reported_soon_after_its_first_use_and_until_it_is_mended() {
-    let mut node = node_among(48, FeatureLevel::WATCHED_LINKS);
+    let mut node = node_among(48);
     run(&mut node, 30, None);
     assert!(!keepalives(&run(&mut node, 10, Some(FAR))).contains(&FAR));
 
@@ -86,7 +76,7 @@ fn a_broken_link_is_reported_soon_after_its_first_use_and_until_it_is_mended() {
 
 #[test]
 fn a_broken_link_that_is_never_used_is_reported_after_its_turn() {
-    let mut node = node_among(24, FeatureLevel::WATCHED_LINKS);
+    let mut node = node_among(24);
     run(&mut node, 30, None);
     run(&mut node, 24 * 20, Some(FAR));
     assert!(reports_far_link(&node));
@@ -94,7 +84,7 @@ fn a_broken_link_that_is_never_used_is_reported_after_its_turn() {
 
 #[test]
 fn a_peer_that_asks_gets_keepalives_until_it_expects_none() {
-    let mut node = node_among(48, FeatureLevel::WATCHED_LINKS);
+    let mut node = node_among(48);
     run(&mut node, 30, None);
     node.receive(FAR, LivenessMessage::WatchLink);
     let effects = run(&mut node, 20, None);

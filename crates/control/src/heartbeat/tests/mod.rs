@@ -10,7 +10,7 @@ mod link_watch;
 mod progress;
 
 use super::*;
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Cause, Chain, FormerReplica, GiveUp, Member, MemberState, NodeDescriptor, Replica, ReplicaState, Role,

@@ -8,9 +8,9 @@ mod catch_up;
 mod recovery;
 mod stopping;
 
-use crate::dictionary::Dictionary;
-use crate::log_entry::evidence::SLOW_ARCHIVE;
 use crate::placement::Drone;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::incidents::evidence::SLOW_ARCHIVE;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState, SetChain};
 use keyval_types::{Incarnation, Instant, NodeId, ShardId};
@@ -197,11 +197,11 @@ impl StepContext<'_> {
             && (self.is_chain_healthy(chain) || self.repair(shard, chain).is_none())
     }
 
-    /// Whether a copy to `joiner` is a repair that waits unless it fits. An overfilled drone would
+    /// Whether a copy to `joiner` waits unless it fits. An overfilled drone would
     /// evict or refuse writes for all its ranges. A chain that is left with too few replicas to accept
-    /// writes does not wait, and neither does a drone that takes its own ranges back.
+    /// writes does not wait, and neither does a drain, or a drone that takes its own ranges back.
     ///
-    /// During a planned stop, moves wait too: the plan counts on a node that takes no ranges.
+    /// During a planned stop, drains wait too: the plan counts on a node that takes no ranges.
     /// Stopping replicas serve for as long as they wait, and so do slow ones.
     pub fn needs_room(&self, shard: ShardId, chain: &Chain, joiner: NodeId) -> bool {
         if self.target.is_own(shard, chain, joiner) {
@@ -215,7 +215,8 @@ impl StepContext<'_> {
             return true;
         }
         let stays = |replica: &&Replica| self.eligible.iter().any(|drone| drone.node == replica.node);
-        (self.dictionary.is_under_replicated(chain) || self.dictionary.has_stopping_nodes())
+        let is_drain = self.dictionary.needs_replica(chain) && !self.dictionary.is_under_replicated(chain);
+        (!is_drain || self.dictionary.has_stopping_nodes())
             && chain.serving().filter(stays).count() >= self.least_copies()
     }
 

@@ -8,9 +8,9 @@ use keyval_messages::ownership::Order;
 use keyval_types::{Database, NodeId, RangeId};
 
 use super::test_mesh::{RANGES, TestMesh};
-use crate::dictionary::{decode_snapshot, encode_snapshot};
-use crate::groups::{Affinity, Footprint, Footprints, GroupChange};
 use crate::preview;
+use keyval_dictionary::groups::{Affinity, Footprint, Footprints, GroupChange};
+use keyval_dictionary::{decode_snapshot, encode_snapshot};
 
 fn add(name: &str) -> MeshOrder {
     let patterns = vec![Pattern::Prefix(format!("{name}:").into())];

@@ -7,8 +7,8 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::test_mesh::{TestMesh, candidate};
-use crate::dictionary::Dictionary;
-use crate::spread::Spread;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_types::{MeshId, NodeId, RangeId};
 

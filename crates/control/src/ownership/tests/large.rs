@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
+use keyval_dictionary::Dictionary;
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::{
     Addresses, Applied, Cause, Chain, Command, MeshSettings, NodeDescriptor, Order, Replica, ReplicaState, SetChain,

@@ -7,7 +7,7 @@ use keyval_messages::ownership::Order;
 use keyval_types::{NodeId, RangeId};
 
 use super::test_mesh::{RANGES, TestMesh};
-use crate::spread::Spread;
+use keyval_dictionary::spread::Spread;
 
 const RANGE_BYTES: u64 = 1 << 20;
 

@@ -12,9 +12,9 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::test_mesh::{RANGES, TestMesh, candidate};
-use crate::dictionary::Dictionary;
-use crate::groups::{Affinity, GroupChange};
-use crate::spread::Spread;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::{Affinity, GroupChange};
+use keyval_dictionary::spread::Spread;
 
 fn shards(mesh: &TestMesh) -> usize {
     mesh.dictionary.shard_chains().count()
@@ -109,28 +109,6 @@ fn shards_follow_the_most_workers_that_any_drone_wants() {
     assert_eq!(want([1, 2, 1]).0, 2);
     assert_eq!(want([1, 2, 4]).0, 4);
     assert_eq!(want([1, 1, 1]), (1, 3));
-}
-
-#[test]
-fn a_mesh_of_level_10_uses_all_workers_for_shards() {
-    let settings = MeshSettings { ranges: RANGES, ..MeshSettings::default() };
-    let dictionary = Dictionary::bootstrap_at(FeatureLevel::SHARDS, MeshId(7), settings, candidate(1, 1));
-    let mut mesh = TestMesh::with_workers(dictionary.founded_with(Spread::Always), Some(4));
-    mesh.want_workers(1, 1);
-    mesh.run(Duration::from_secs(5));
-    assert_eq!(shards(&mesh), 4);
-    assert!((0..RANGES).map(RangeId).all(|range| mesh.dictionary.worker_for(range, 4) == range.worker(4)));
-}
-
-#[test]
-fn nothing_is_regrouped_below_level_10() {
-    let settings = MeshSettings { ranges: RANGES, ..MeshSettings::default() };
-    let dictionary = Dictionary::bootstrap_at(FeatureLevel::KEY_GROUPS, MeshId(7), settings, candidate(1, 1));
-    let mut mesh = TestMesh::with_workers(dictionary.founded_with(Spread::Never), Some(1));
-    mesh.join(2);
-    mesh.settle();
-    assert_eq!(shards(&mesh), usize::from(RANGES));
-    assert!(mesh.dictionary.would_configure(Spread::KEY, "never").is_err_and(|why| why.contains("level 10")));
 }
 
 #[test]

@@ -13,8 +13,8 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::test_mesh::{RANGES, TestMesh, candidate};
-use crate::dictionary::Dictionary;
-use crate::spread::Spread;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::Spread;
 
 const RETURN_WITHIN_SECONDS: u64 = 60;
 

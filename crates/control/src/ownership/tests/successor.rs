@@ -6,7 +6,7 @@ use keyval_messages::ownership::{GiveUp, MeshSettings, NodeDescriptor};
 use keyval_types::{MeshId, NodeId};
 
 use super::test_mesh::{RANGES, TestMesh, candidate};
-use crate::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 const OLD: u64 = 3;
 const NEW: u64 = 33;

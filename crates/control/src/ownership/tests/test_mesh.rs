@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Machine;
-use crate::dictionary::Dictionary;
-use crate::election::{Proposed, Published};
-use crate::groups::{NodeLoad, PackedLoad, RangeLoad};
-use crate::heartbeat::Adoption;
-use crate::log_entry;
+use crate::election::Proposed;
 use crate::ownership::{Effect, Input, Ownership};
-use crate::spread::Spread;
+use keyval_dictionary::Adoption;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::groups::{NodeLoad, PackedLoad, RangeLoad};
+use keyval_dictionary::log_entry;
+use keyval_dictionary::spread::Spread;
 use keyval_messages::election::Membership;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
@@ -21,6 +21,7 @@ use keyval_messages::node::{Forecast, HealthProblem, LogEntry, MeshOrder, Propos
 use keyval_messages::ownership::{
     Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
+use keyval_types::Machine;
 use keyval_types::{
     Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, ShardId, Stamp, Term, Version,
 };
@@ -626,7 +627,7 @@ impl TestMesh {
         if matches!(applied, Applied::Changed(_)) {
             self.applied += 1;
             let entry = LogEntry { wall_ms: None, observations: Vec::new(), proposal: Some(proposal.clone()) };
-            self.bytes += log_entry::encode(entry, before.feature_level()).len();
+            self.bytes += log_entry::encode(entry).len();
             self.events.extend(events);
             self.dictionary = Arc::new(dictionary);
             match proposal {

@@ -6,8 +6,8 @@ use keyval_messages::ownership::Order;
 use keyval_types::NodeId;
 
 use super::test_mesh::TestMesh;
-use crate::groups::GroupChange;
-use crate::spread::{Prospect, Spread};
+use keyval_dictionary::groups::GroupChange;
+use keyval_dictionary::spread::{Prospect, Spread};
 
 /// Three drones, of which the third is empty and gets no copy yet.
 fn spreading() -> TestMesh {

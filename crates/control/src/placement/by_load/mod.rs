@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use keyval_types::{NodeId, RangeId};
 
 use super::{CurrentReplicas, Draft, Drone, PlacementInput, plan, sorted};
-use crate::groups::{Affinities, Footprint, Footprints};
+use keyval_dictionary::groups::{Affinities, Footprint, Footprints};
 use unsharded::Unsharded;
 
 /// The part of a memory limit that is planned, because a range may be half again as large as its footprint.

@@ -3,8 +3,8 @@
 //! Sharded ranges without bytes or without traffic keep the drones' own weights for it, since moving them would gain nothing.
 
 use super::Capacity;
-use crate::groups::Footprint;
 use crate::placement::quotas::Weights;
+use keyval_dictionary::groups::Footprint;
 
 /// The part of its usual sharded replicas that a drone keeps if its memory allows, so that it can still take sharded traffic.
 const MIN_KEPT: f64 = 0.25;

@@ -6,7 +6,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use crate::groups::Affinity;
+use keyval_dictionary::groups::Affinity;
 
 const SHARDED: usize = 64;
 const GIB: u64 = 1 << 30;

@@ -14,9 +14,9 @@ use std::cmp::Reverse;
 use keyval_types::{NodeId, RangeId};
 
 use super::Capacity;
-use crate::groups::{Affinities, Footprint, Footprints};
 use crate::placement::CurrentReplicas;
 use crate::placement::domains::Domains;
+use keyval_dictionary::groups::{Affinities, Footprint, Footprints};
 
 /// A load divided by a weight, with 32 binary places.
 type Level = u128;

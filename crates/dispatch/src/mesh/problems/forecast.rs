@@ -1,7 +1,7 @@
 //! The commander's forecast, as notes in `MESH STATUS`.
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::spread::HOW_TO_PREVENT;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::HOW_TO_PREVENT;
 use keyval_messages::node::Forecast;
 use keyval_messages::status::Problem;
 

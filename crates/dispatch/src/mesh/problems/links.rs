@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use keyval_control::dictionary::Dictionary;
 use keyval_control::poor_links::{Link, PoorLinks};
 use keyval_control::service::known_poor_links;
+use keyval_dictionary::Dictionary;
 use keyval_messages::node::{HealthProblem, LinkSymptom};
 use keyval_messages::ownership::Member;
 use keyval_messages::status::Problem;

@@ -10,15 +10,15 @@ use std::time::{Duration, SystemTime};
 use super::View;
 use super::describe::{availability, has, is_earlier_incarnation, runs};
 use keyval_control::availability::Availability;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
 use keyval_control::heartbeat::describe_skew;
 use keyval_control::stops;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_messages::heartbeat::Progress;
 use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::Problem;
-use keyval_types::{MeshId, NodeId, RangeId};
+use keyval_types::{MeshId, NodeId, RangeId, time_text};
 
 /// A message names this many runs of ranges, and only counts the rest.
 const MAX_NAMED_RUNS: usize = 3;
@@ -121,7 +121,7 @@ fn clock_skew(published: &Published, node: NodeId, offset_ms: i64) -> Problem {
 
 fn paused(dictionary: &Dictionary) -> Option<Problem> {
     let pause = dictionary.paused?;
-    let since = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(pause.since_ms));
+    let since = time_text::format_time(SystemTime::UNIX_EPOCH + Duration::from_millis(pause.since_ms));
     let what =
         format!("client writes have been paused since {since}, by a request at {}", dictionary.name_of(pause.by));
     let is_brief = pause.for_ms.is_some_and(|ms| ms <= MAX_BRIEF_PAUSE_MS);
@@ -470,5 +470,5 @@ fn count(ranges: &[RangeId]) -> String {
 }
 
 fn span(span: Duration) -> String {
-    humantime::format_duration(span).to_string()
+    time_text::format_duration(span)
 }

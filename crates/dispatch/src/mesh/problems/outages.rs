@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use keyval_control::availability::Availability;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
 use keyval_messages::ownership::{Chain, Member, MemberState, OnTotalLoss};
 use keyval_messages::status::Problem;
 use keyval_types::{NodeId, RangeId};

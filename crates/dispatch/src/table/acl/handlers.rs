@@ -13,7 +13,6 @@ use super::find_name;
 use crate::action::{AclAction, Action, CommandOutcome};
 use crate::errors;
 use crate::permissions::check;
-use crate::search::with_categories_of;
 use crate::table::{TABLE, lookup};
 use crate::view::{ConnectionState, View};
 
@@ -77,14 +76,13 @@ pub(super) fn save(view: &View) -> CommandOutcome {
 }
 
 /// `ACL CAT [category]`
-pub(super) fn categories(view: &View, args: &[Bytes]) -> Result<Reply, Reply> {
+pub(super) fn categories(args: &[Bytes]) -> Result<Reply, Reply> {
     let Some(wanted) = optional_argument(args)? else {
         return Ok(Reply::Array(category_names().map(Reply::text).collect()));
     };
     let category = category_names().find(|name| wanted.eq_ignore_ascii_case(name.as_bytes()));
     let category = category.ok_or_else(|| error(format!("Unknown category '{}'", quote(wanted))))?;
     let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
-    let all = all.map(|spec| with_categories_of(spec, view.compatibility()));
     let members = all.filter(|spec| spec.all_categories().any(|name| name == category));
     Ok(Reply::Array(members.map(|spec| Reply::text(spec.name)).collect()))
 }
@@ -102,7 +100,6 @@ pub(super) fn dry_run(state: &ConnectionState, view: &View, args: &[Bytes]) -> R
         return Err(errors::wrong_number(spec.name));
     }
     let command = arg_list(command);
-    let spec = with_categories_of(spec, view.compatibility());
     let denial = check(&user, spec, Args(&command), state.database).err();
     Ok(denial.map_or_else(Reply::ok, |denial| Reply::text(denial.detailed_message(name))))
 }

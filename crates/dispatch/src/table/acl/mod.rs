@@ -77,7 +77,7 @@ const SUBCOMMANDS: &[Spec] = &[
         name: "acl|cat",
         summary: "Lists the categories, or the commands of one.",
         complexity: "O(N) in the number of commands",
-        work: Work::Connection(|_, view, args| ran(handlers::categories(view, args))),
+        work: Work::Connection(|_, _, args| ran(handlers::categories(args))),
         ..ANYONE
     },
     Spec {

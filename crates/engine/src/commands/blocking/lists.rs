@@ -1,7 +1,5 @@
 //! The blocking list commands. Each checks its timeout and then does what its non-blocking form does.
 
-use keyval_types::FeatureLevel;
-
 use super::timeout_in_seconds;
 use crate::commands::lists::{self, INSERT, LIST, MultiPop, POP, SOURCE_AND_DESTINATION, end};
 use crate::commands::{
@@ -47,7 +45,7 @@ fn bmove(
 }
 
 const fn work(handler: Handler) -> DataWork {
-    DataWork::typed(handler).with_level(FeatureLevel::TRANSACTIONS)
+    DataWork::typed(handler)
 }
 
 const BLOCKING_POP: DataCommand = DataCommand {

@@ -6,7 +6,6 @@ mod tests;
 
 use keyval_messages::chain::DataRef;
 use keyval_messages::client::Reply;
-use keyval_types::FeatureLevel;
 
 use self::options::Creation;
 use super::{Args, CommandError, DataCommand, DataWork, Editor, Flags, Handler, KeyPlaces, ReplyWriter, Txn};
@@ -282,7 +281,7 @@ fn load_bytes(mut editor: Editor<'_, '_>, iterator: i64, chunk: &[u8]) -> Result
 }
 
 const fn work(handler: Handler) -> DataWork {
-    DataWork::typed(handler).with_level(FeatureLevel::KEY_GROUPS)
+    DataWork::typed(handler)
 }
 
 const READ: DataCommand = DataCommand {

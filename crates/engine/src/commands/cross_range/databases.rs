@@ -6,7 +6,7 @@ use super::reach::{destination, named};
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
-use keyval_types::{Database, FeatureLevel, KeyspaceEvents, RangeId};
+use keyval_types::{Database, KeyspaceEvents, RangeId};
 
 use super::executor::{Command, Executor};
 use super::failure::{Failure, malformed};
@@ -130,7 +130,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         group: "generic",
         summary: "Moves a key to another database, unless it exists there.",
         complexity: "O(N) in the size of the value",
-        work: DataWork::typed(move_key).with_level(FeatureLevel::CROSS_RANGE).reaching_further(),
+        work: DataWork::typed(move_key).reaching_further(),
         ..BETWEEN_DATABASES
     },
     DataCommand {
@@ -139,9 +139,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         since: "4.0.0",
         summary: "Exchanges the keys of two pinned databases.",
         complexity: "O(N) in the size of both databases",
-        work: DataWork::new(Route::Every(Join::Ok), |_, _, _| Err(needs_client_port()))
-            .with_level(FeatureLevel::CROSS_RANGE)
-            .reaching_further(),
+        work: DataWork::new(Route::Every(Join::Ok), |_, _, _| Err(needs_client_port())).reaching_further(),
         ..BETWEEN_DATABASES
     },
 ];

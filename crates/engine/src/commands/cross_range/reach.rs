@@ -192,7 +192,7 @@ impl Footprint {
             let is_keyless_script = call.command.work.is_compound && call.first_key().is_none();
             call.keys().chain(is_keyless_script.then(|| call.args.0[1]))
         });
-        let seed = u64::from(request.to.to_released().0) << 1 | u64::from(request.write);
+        let seed = u64::from(request.to.id().0) << 1 | u64::from(request.write);
         Self {
             keys: keys.take(MAX_FOOTPRINT_KEYS).map(|key| XxHash3_64::oneshot_with_seed(seed, key)).collect(),
             has_watches: transaction::split_exec(Args(&args))
@@ -230,7 +230,6 @@ impl Confinement {
     }
 
     /// Whether this is a script that is confined, or would be after a run without an escape.
-    #[doc(hidden)]
     pub fn may_be_confined(&self, args: Args<'_>, locator: Locator<'_>) -> bool {
         self.entry(args, locator).is_some_and(|(entry, hash)| entry.load(Ordering::Relaxed) != hash | HAS_ESCAPED)
     }

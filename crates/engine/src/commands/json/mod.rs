@@ -15,7 +15,6 @@ pub(super) mod writes;
 use bytes::Bytes;
 use keyval_messages::chain::DataRef;
 use keyval_messages::client::Reply;
-use keyval_types::FeatureLevel;
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Handler, KeyPlaces, ReplyWriter, Txn};
 use crate::keyspace::Kind;
@@ -46,7 +45,7 @@ const CHANGE: DataCommand = DataCommand { flags: Flags::WRITE, key_flags: &["RW"
 const GROW: DataCommand = DataCommand { flags: Flags::WRITE.and(Flags::DENYOOM), ..CHANGE };
 
 const fn work(handler: Handler) -> DataWork {
-    DataWork::typed(handler).with_level(FeatureLevel::KEY_GROUPS)
+    DataWork::typed(handler)
 }
 
 /// The path at this index, which is the last argument. Without one, the legacy path of the root.

@@ -2,12 +2,11 @@
 
 mod costs;
 mod model;
-mod older_readers;
 
 use bytes::Bytes;
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_types::{FeatureLevel, Now, Sequence};
+use keyval_types::{Now, Sequence};
 
 use super::{Executed, Options, execute_with};
 use crate::keyspace::{Amount, Keyspace};

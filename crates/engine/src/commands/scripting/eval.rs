@@ -6,7 +6,6 @@ use keyval_lua::{Error, Invocation, Program, Sha, Stop, script_flags};
 use keyval_messages::client::Reply;
 use keyval_messages::response::Rejection;
 use keyval_messages::scripts::ScriptFlags;
-use keyval_types::FeatureLevel;
 use smallvec::SmallVec;
 
 use super::caller::{self, Caller};
@@ -251,7 +250,7 @@ fn attempt(
 }
 
 const fn work(handler: Handler) -> DataWork {
-    DataWork::typed(handler).with_level(FeatureLevel::TRANSACTIONS).with_keys(MovableKeys::Counted { at: 2 }).compound()
+    DataWork::typed(handler).with_keys(MovableKeys::Counted { at: 2 }).compound()
 }
 
 const FLAGS: Flags = Flags::NOSCRIPT.and(Flags::STALE).and(Flags::SKIP_MONITOR).and(Flags::NO_MANDATORY_KEYS);

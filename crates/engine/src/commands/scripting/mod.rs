@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_acl::Users;
-pub use keyval_lua::{Clock, Error, Limits, Sha, Slice, Vm};
+pub use keyval_lua::{Clock, DEFAULT_REDIS_VERSION, Error, Limits, Sha, Slice, Vm};
 use keyval_messages::client::CommandArgs;
 use keyval_messages::response::Rejection;
 use keyval_messages::scripts::{Script, Scripts};
@@ -92,24 +92,16 @@ pub fn load_limits(clock: Clock) -> Limits {
     Limits { deadline: Some((clock, clock() + LOAD_TIME)), ..WORKER_LIMITS }
 }
 
-thread_local! {
-    static LOADING_VERSION: Cell<u32> = const { Cell::new(keyval_lua::DEFAULT_REDIS_VERSION) };
-}
-
-/// Runs `work`, in which [`check_library`] shows this Redis version. The released handlers of `FUNCTION` have no parameter for it.
-pub fn loading_with_version<T>(redis_version: u32, work: impl FnOnce() -> T) -> T {
-    let outer = LOADING_VERSION.replace(redis_version);
-    let result = work();
-    LOADING_VERSION.set(outer);
-    result
-}
-
 /// Runs the top level of a library, to learn its functions.
 ///
 /// # Errors
 /// When it is invalid, registers no function or is stopped.
-pub fn check_library(source: &[u8], limits: &Limits) -> Result<keyval_messages::scripts::Library, Error> {
-    with_vm(|vm| vm.check_library(source, LOADING_VERSION.get(), limits))
+pub fn check_library(
+    source: &[u8],
+    redis_version: u32,
+    limits: &Limits,
+) -> Result<keyval_messages::scripts::Library, Error> {
+    with_vm(|vm| vm.check_library(source, redis_version, limits))
 }
 
 /// The SHA-1 or function name of a request, marked with the revision of the scripts that its session knew. A head that is behind waits

@@ -1,7 +1,5 @@
 //! Sorted set commands that remove and return the members with the lowest or highest scores.
 
-use keyval_types::FeatureLevel;
-
 use super::{SORTED_SET, WRITE_FAST, write_scored};
 use crate::commands::blocking::timeout_in_seconds;
 use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
@@ -194,15 +192,13 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
     DataCommand {
         name: "bzpopmin",
         summary: "Pops the member with the lowest score from one of several sorted sets, and waits if all are empty.",
-        work: DataWork::typed(|txn, args, reply| bzpop(txn, args, reply, End::Min))
-            .with_level(FeatureLevel::TRANSACTIONS),
+        work: DataWork::typed(|txn, args, reply| bzpop(txn, args, reply, End::Min)),
         ..BLOCKING_POP
     },
     DataCommand {
         name: "bzpopmax",
         summary: "Pops the member with the highest score from one of several sorted sets, and waits if all are empty.",
-        work: DataWork::typed(|txn, args, reply| bzpop(txn, args, reply, End::Max))
-            .with_level(FeatureLevel::TRANSACTIONS),
+        work: DataWork::typed(|txn, args, reply| bzpop(txn, args, reply, End::Max)),
         ..BLOCKING_POP
     },
     DataCommand {
@@ -212,7 +208,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         keys: KeyPlaces::NONE,
         since: "7.0.0",
         summary: "Like ZMPOP, and waits if all sorted sets are empty.",
-        work: DataWork::typed(bzmpop).with_keys(MovableKeys::Counted { at: 2 }).with_level(FeatureLevel::TRANSACTIONS),
+        work: DataWork::typed(bzmpop).with_keys(MovableKeys::Counted { at: 2 }),
         ..POP
     },
 ];

@@ -1,7 +1,5 @@
 //! What a consumer does with entries that it has processed, or failed to: deletes them, or releases them to other consumers.
 
-use keyval_types::FeatureLevel;
-
 use super::WRITER;
 use super::parse::{self, has_option};
 use super::replies::{no_key_or_group, quoted};
@@ -167,8 +165,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         since: "8.2.0",
         summary: "Acknowledges entries for a group and deletes them, optionally only if no other group needs them.",
         complexity: "O(log N) for each ID, and with DELREF or ACKED for each group",
-        work: DataWork::typed(|txn, args, reply| delete_entries(txn, args, reply, Some(args[2])))
-            .with_level(FeatureLevel::REDIS_8),
+        work: DataWork::typed(|txn, args, reply| delete_entries(txn, args, reply, Some(args[2]))),
         ..WRITER
     },
     DataCommand {
@@ -178,8 +175,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         since: "8.2.0",
         summary: "Deletes entries, optionally with their pending state or only if no group needs them.",
         complexity: "O(log N) for each ID, and with DELREF or ACKED for each group",
-        work: DataWork::typed(|txn, args, reply| delete_entries(txn, args, reply, None))
-            .with_level(FeatureLevel::REDIS_8),
+        work: DataWork::typed(|txn, args, reply| delete_entries(txn, args, reply, None)),
         ..WRITER
     },
     DataCommand {
@@ -188,7 +184,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         since: "8.8.0",
         summary: "Releases pending entries from their consumers, so that others can claim them at once.",
         complexity: "O(log N) for each ID",
-        work: DataWork::typed(xnack).with_level(FeatureLevel::REDIS_8),
+        work: DataWork::typed(xnack),
         ..WRITER
     },
 ];

@@ -2,8 +2,6 @@
 
 use std::borrow::Cow;
 
-use keyval_types::FeatureLevel;
-
 use super::WRITER;
 use super::parse::{self, has_option, syntax};
 use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn};
@@ -113,7 +111,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         since: "8.6.0",
         summary: "Sets how long a stream remembers idempotent IDs, and how many of each producer. A change forgets them all.",
         complexity: "O(log N); many forgotten IDs are freed in the background",
-        work: DataWork::typed(xcfgset).with_level(FeatureLevel::REDIS_8),
+        work: DataWork::typed(xcfgset),
         ..WRITER
     },
     DataCommand {
@@ -122,7 +120,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         flags: WRITER.flags.and(Flags::DENYOOM),
         since: "8.6.2",
         summary: "Records the entry of a producer's idempotent ID, for restores and migrations.",
-        work: DataWork::typed(xidmprecord).with_level(FeatureLevel::REDIS_8),
+        work: DataWork::typed(xidmprecord),
         ..WRITER
     },
 ];

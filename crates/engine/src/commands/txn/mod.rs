@@ -19,7 +19,6 @@ use crate::values::stream::NodeLimits;
 
 mod collections;
 mod databases;
-mod deprecated;
 mod editor;
 mod lookups;
 mod messages;
@@ -198,11 +197,6 @@ impl<'a> Txn<'a> {
     /// None if only the limit of a frame applies.
     pub(super) fn max_staged_bytes(&self) -> Option<usize> {
         (self.options.max_staged_mib < u8::MAX).then(|| usize::from(self.options.max_staged_mib) << 20)
-    }
-
-    /// See [`Options::level`].
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.options.level
     }
 
     /// The number of changes so far.

@@ -301,7 +301,7 @@ mod tests {
         assert_fails(&mut txn, "MSET a 1 b 2", "CROSSSLOT");
         assert_fails(&mut txn, "FLUSHDB", "ERR 'flushdb'");
         txn.configure(Options { level: FeatureLevel::BASE, ..Options::default() });
-        assert_fails(&mut txn, "HSET a f 1", "ERR 'hset' needs feature level 4");
+        assert_fails(&mut txn, "HSET a f 1", "ERR 'hset' needs feature level 13");
         assert!(log.is_empty());
     }
 

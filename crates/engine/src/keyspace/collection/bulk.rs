@@ -12,12 +12,10 @@ const MAX_ELEMENTS: usize = 1 << 17;
 
 impl Keyspace {
     /// [`Keyspace::build_collection`] applies no fewer changes.
-    #[doc(hidden)]
     pub const MIN_BUILT_ELEMENTS: usize = 64;
 
     /// Applies the first of these changes, if they put many elements of a new collection. Returns how
     /// many it has applied.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn build_collection<'a>(&mut self, changes: impl Iterator<Item = ChangeRef<'a>>) -> usize {
         let expected = changes.size_hint().0.min(MAX_ELEMENTS);

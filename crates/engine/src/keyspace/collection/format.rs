@@ -23,13 +23,9 @@ use std::ops::RangeInclusive;
 
 use keyval_messages::chain::{ChangeRef, DataRef};
 use keyval_messages::collections::{EXPIRIES_BIT, Serial, has_expiries};
-use keyval_types::FeatureLevel;
 use twox_hash::XxHash3_64;
 
 use super::{Element, Kind, bit_log, varint};
-
-/// The first feature level that has tombstones, and the logs of Bloom filters.
-pub(crate) const DEFERRED_WRITES: FeatureLevel = FeatureLevel(10);
 
 const HEADER_BIT: u8 = 0x80;
 

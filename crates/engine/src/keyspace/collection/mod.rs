@@ -34,7 +34,7 @@ mod varint;
 use bit_log::LoggedBits;
 pub use cloning::{CloneLimits, CloneSource, CollectionClone};
 pub use format::is_deferred_write;
-pub(crate) use format::{CollectionId, DEFERRED_WRITES, Stored};
+pub(crate) use format::{CollectionId, Stored};
 pub(crate) use keyed::{KeyedElement, KeyedElements};
 use large::Large;
 use members::Members;

@@ -14,7 +14,7 @@ use keyval_messages::chain::Value;
 use keyval_types::{Epoch, Stamp};
 use serde::{Deserialize, Serialize};
 
-pub use reader::{Changed, Filters, Reader};
+pub use reader::{Changed, Reader};
 
 /// The word that precedes an encoded [`Request`] in `MESH FOLLOW`.
 pub const OPTION: &[u8] = b"KEYS";

@@ -130,18 +130,6 @@ impl<'a> Changed<'a> {
     }
 }
 
-/// How a Bloom filter is copied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Filters {
-    /// As its blocks and its log.
-    Stored,
-    /// As its blocks with their logged bits, for a mirror below feature level 10.
-    Merged,
-    /// The same, but a copy in progress starts again, because another head may have sent its first
-    /// blocks without those bits.
-    MergedAnew,
-}
-
 /// Reads the updates of one reply.
 pub struct Reader<'a> {
     changed: &'a Changed<'a>,
@@ -154,7 +142,6 @@ pub struct Reader<'a> {
     room: usize,
     is_copying: bool,
     has_deferred: bool,
-    filters: Filters,
 }
 
 impl<'a> Reader<'a> {
@@ -174,18 +161,7 @@ impl<'a> Reader<'a> {
             room: PAGE_BYTES,
             is_copying: false,
             has_deferred: false,
-            filters: Filters::Stored,
         }
-    }
-
-    /// Chooses how Bloom filters are copied.
-    #[must_use]
-    pub fn with_filters(self, filters: Filters) -> Self {
-        Self { filters, ..self }
-    }
-
-    fn merges(&self, kind: Kind) -> bool {
-        kind == Kind::Bloom && self.filters != Filters::Stored
     }
 
     /// The updates for a mirror that has the keys up to `cursor`, and its next cursor.
@@ -219,14 +195,9 @@ impl<'a> Reader<'a> {
     fn continue_copy(&mut self, key: &[u8], until: &Bytes) {
         let entry = self.entry(key);
         match entry.zip(entry.and_then(|entry| entry.collection_id())) {
-            Some((_, id)) if self.merges(id.kind()) && self.filters == Filters::MergedAnew => self.add_whole(key),
             Some((entry, id)) if !self.changed.keys.contains_key(key) || self.changed.can_patch(id) => {
                 let room = if self.request.takes_page { PAGE_BYTES } else { 0 };
-                let updates = match self.merges(id.kind()) {
-                    true => self.changed.block_updates(entry, id),
-                    false => self.changed.element_updates(id),
-                };
-                let Some(updates) = updates else { return self.add_whole(key) };
+                let Some(updates) = self.changed.element_updates(id) else { return self.add_whole(key) };
                 let patch = self.patch(entry, id, Held::Until(until, updates), room);
                 self.push(key, Update::Patch(patch));
             }
@@ -278,11 +249,7 @@ impl<'a> Reader<'a> {
     /// What the elements of a large collection count toward a page.
     fn element_bytes(&self, entry: Entry<'_>) -> usize {
         let collection = self.changed.keyspace.collection(entry).filter(|collection| !collection.is_packed());
-        match collection {
-            Some(filter) if self.merges(filter.kind()) => bloom::merged_bytes(filter),
-            Some(collection) => collection.data_bytes() + RECORD_BYTES * collection.len(),
-            None => 0,
-        }
+        collection.map_or(0, |collection| collection.data_bytes() + RECORD_BYTES * collection.len())
     }
 
     fn whole(&mut self, entry: Entry<'_>) -> Update {
@@ -348,19 +315,7 @@ impl<'a> Reader<'a> {
             runs.seek(|| large.count_up_to(&update.subkey).saturating_sub(update.value.is_some().into()));
             runs.push(update);
         }
-        if room > 0 && self.merges(id.kind()) {
-            let start = patch.until.take();
-            runs.seek(|| start.as_ref().map_or(0, |last| large.count_up_to(last)));
-            let mut blocks = bloom::merged_records(collection, start.as_deref()).map(block_update).peekable();
-            while let Some(update) = blocks.next() {
-                room = room.saturating_sub(RECORD_BYTES + update.value.as_ref().map_or(0, |value| value.data.len()));
-                patch.until = (room == 0 && blocks.peek().is_some()).then(|| update.subkey.clone());
-                runs.push(update);
-                if room == 0 {
-                    break;
-                }
-            }
-        } else if room > 0 {
+        if room > 0 {
             let start = patch.until.take();
             let first = start.as_ref().map_or(0, |last| large.count_up_to(last));
             let rest = if runs.is_sorted { large.range(first..usize::MAX) } else { large.after(start.as_deref()) };

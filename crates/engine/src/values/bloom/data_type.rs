@@ -1,7 +1,7 @@
 //! The descriptor of Bloom filters.
 
 use bytes::Bytes;
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 
 use super::filter::{BLOCK_BYTES, Filter};
 use super::items::{self, BloomItem};
@@ -17,7 +17,6 @@ pub struct BloomType;
 impl DataType for BloomType {
     const DESCRIPTOR: Descriptor = Descriptor {
         name: "MBbloom--",
-        level: FeatureLevel::KEY_GROUPS,
         order: Order::Subkey,
         keeps_empty: false,
         has_named_items: false,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::hashing::Hashes;
-use super::header::{Header, Layer, MAX_BYTES, MAX_ITEMS, Refusal};
+use super::header::{Header, Layer, MAX_ITEMS, Refusal};
 use super::trim_zeros;
 use crate::commands::Editor;
 use crate::keyspace::collection::bit_log::{self, LoggedBits};
@@ -305,49 +305,6 @@ pub(crate) fn changed_blocks<'s>(
     }
     let blocks = numbers.into_iter().map(|number| block_record(number, merged_block(Some(filter), number)));
     Some(header.into_iter().chain(blocks).collect())
-}
-
-/// Like [`changed_blocks`], for a reader that keeps its records by the filter's id. A new header
-/// comes with all blocks: the reader may have some of an earlier filter of that id, which the sweep
-/// has not deleted because only the log had their bits.
-pub(crate) fn rewritten_records(
-    filter: Collection<'_>,
-    subkeys: &BTreeSet<&[u8]>,
-    limit: usize,
-) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
-    let count = if subkeys.contains(&HEADER_SUBKEY[..]) { filter_bytes(filter).div_ceil(BLOCK_BYTES) } else { 0 };
-    if count > limit {
-        return None;
-    }
-    let blocks: Vec<[u8; 4]> = (0..count).map(subkey).collect();
-    changed_blocks(filter, blocks.iter().map(|block| &block[..]).chain(subkeys.iter().map(|other| &other[..])), limit)
-}
-
-/// The subkeys and values that a filter without a log would have, in order, after this subkey.
-pub(crate) fn merged_records<'a>(
-    filter: Collection<'a>,
-    after: Option<&[u8]>,
-) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + use<'a> {
-    let header = filter.get(&HEADER_SUBKEY).filter(|_| after.is_none());
-    let header = header.map(|header| (HEADER_SUBKEY.to_vec(), header.value.slice().to_vec()));
-    let start = match after {
-        Some(subkey) if subkey != HEADER_SUBKEY => block_number(subkey).map_or(MAX_BYTES, |it| (it + 1) * BLOCK_BYTES),
-        _ => 0,
-    };
-    let blocks = (start < MAX_BYTES).then(|| merged_blocks(Some(filter), start..MAX_BYTES));
-    let blocks = blocks.into_iter().flatten().map(|(offset, block)| block_record(offset / BLOCK_BYTES, block));
-    header.into_iter().chain(blocks)
-}
-
-/// An estimate of the bytes in [`merged_records`], which is rather too high.
-pub(crate) fn merged_bytes(filter: Collection<'_>) -> usize {
-    filter_bytes(filter).min(filter.data_bytes() + filter.logged_bits().len() * BLOCK_BYTES)
-}
-
-/// The size of all layers. Zero without a header.
-fn filter_bytes(filter: Collection<'_>) -> usize {
-    let header = filter.get(&HEADER_SUBKEY).and_then(|header| Header::decode(header.value.slice()).ok());
-    header.map_or(0, |header| header.bytes())
 }
 
 fn merged_blocks(stored: Option<Collection<'_>>, range: Range<usize>) -> impl Iterator<Item = (usize, Vec<u8>)> {

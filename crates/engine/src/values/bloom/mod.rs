@@ -31,7 +31,7 @@ mod shape;
 mod tests;
 
 pub use data_type::BloomType;
-pub(crate) use filter::{Filter, MAX_PROBES, changed_blocks, merged_bytes, merged_records, rewritten_records};
+pub(crate) use filter::{Filter, MAX_PROBES, changed_blocks};
 pub(crate) use header::{Header, MAX_BYTES, MAX_LAYERS, Refusal, ValkeyParameters};
 pub use items::{BloomItem, Chunk};
 pub(crate) use shape::LATER_HEADER;

@@ -6,7 +6,7 @@ mod templates;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 use serde::{Deserialize, Serialize};
 
 use super::content::batches;
@@ -47,7 +47,6 @@ pub struct HashType;
 impl DataType for HashType {
     const DESCRIPTOR: Descriptor = Descriptor {
         name: "hash",
-        level: FeatureLevel::DATA_TYPES,
         order: Order::Hash,
         keeps_empty: false,
         has_named_items: true,

@@ -37,7 +37,7 @@ mod script;
 mod text;
 
 use bytes::Bytes;
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 
 pub(crate) use self::document::{Document, PathStep};
 pub(crate) use self::draft::Draft;
@@ -66,7 +66,6 @@ pub struct JsonType;
 impl DataType for JsonType {
     const DESCRIPTOR: Descriptor = Descriptor {
         name: "ReJSON-RL",
-        level: FeatureLevel::KEY_GROUPS,
         order: Order::Subkey,
         keeps_empty: true,
         has_named_items: false,

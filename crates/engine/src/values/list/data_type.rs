@@ -1,7 +1,7 @@
 //! The descriptor of lists.
 
 use bytes::Bytes;
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 
 use super::ListMut;
 use crate::commands::Txn;
@@ -22,7 +22,6 @@ pub struct ListType;
 impl DataType for ListType {
     const DESCRIPTOR: Descriptor = Descriptor {
         name: "list",
-        level: FeatureLevel::DATA_TYPES,
         order: Order::Position,
         keeps_empty: false,
         has_named_items: false,

@@ -1,7 +1,7 @@
 //! Sets: collections whose subkeys are the members, and whose values are empty.
 
 use bytes::Bytes;
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 
 use super::content::batches;
 use super::rebuild::{Commands, with};
@@ -17,7 +17,6 @@ pub struct SetType;
 impl DataType for SetType {
     const DESCRIPTOR: Descriptor = Descriptor {
         name: "set",
-        level: FeatureLevel::DATA_TYPES,
         order: Order::Hash,
         keeps_empty: false,
         has_named_items: true,

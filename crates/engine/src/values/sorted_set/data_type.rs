@@ -1,7 +1,7 @@
 //! The descriptor of sorted sets.
 
 use bytes::Bytes;
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 use serde::{Deserialize, Serialize};
 
 use super::{Scored, scored};
@@ -38,7 +38,6 @@ pub struct SortedSetType;
 impl DataType for SortedSetType {
     const DESCRIPTOR: Descriptor = Descriptor {
         name: "zset",
-        level: FeatureLevel::DATA_TYPES,
         order: Order::Score,
         keeps_empty: false,
         has_named_items: true,

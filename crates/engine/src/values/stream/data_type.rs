@@ -1,7 +1,7 @@
 //! The descriptor of streams.
 
 use bytes::Bytes;
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 
 use super::items::{self, StreamChecker, StreamItem};
 use super::rebuild::build_stream;
@@ -20,7 +20,6 @@ pub struct StreamType;
 impl DataType for StreamType {
     const DESCRIPTOR: Descriptor = Descriptor {
         name: "stream",
-        level: FeatureLevel::DATA_TYPES,
         order: Order::Subkey,
         keeps_empty: true,
         has_named_items: false,

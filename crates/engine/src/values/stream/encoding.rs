@@ -130,17 +130,6 @@ pub(super) mod prefix {
     }
 }
 
-/// Whether an element is a released entry, or belongs to an idempotent producer. The time index is
-/// no such state, because a reader may ignore it.
-pub(crate) fn is_redis_8_element(subkey: &[u8]) -> bool {
-    [RELEASED, IID, HISTORY].iter().any(|tag| subkey.starts_with(tag))
-}
-
-/// Whether a stream's metadata has settings for idempotent producers.
-pub(crate) fn has_redis_8_settings(meta: &[u8]) -> bool {
-    Meta::decode(meta).idempotency.settings().is_some()
-}
-
 /// The subkey of an entry.
 pub(super) fn entry_key(id: StreamId) -> [u8; 17] {
     let mut subkey = [ENTRY; 17];

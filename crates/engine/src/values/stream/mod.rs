@@ -17,7 +17,7 @@
 //!
 //! The metadata is the last ID, the greatest deleted ID, and the number of entries ever added. Five more numbers follow unless all
 //! have their defaults: 1 if there is a time index, and the four of [`Idempotency`]. While the time index is incomplete, the last ID
-//! that it covers follows them. Those, and the elements under `00`, are written only from `FeatureLevel::REDIS_8` on.
+//! that it covers follows them.
 //!
 //! - A number is unsigned LEB128. A time is a number of Unix milliseconds. An optional number comes last, or is left out.
 //! - An ID is two numbers. A *key ID* is two big-endian 64-bit integers, so that it sorts. A *key number* is one.
@@ -59,7 +59,6 @@ pub(crate) use convert::to_snapshot;
 pub use data_type::StreamType;
 pub use edit::{StreamMut, Trim, TrimTarget};
 pub use encoding::{Fields, Record};
-pub(crate) use encoding::{has_redis_8_settings, is_redis_8_element};
 pub use id::StreamId;
 pub use lag::Extent;
 pub use nodes::NodeLimits;

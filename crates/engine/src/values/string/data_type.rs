@@ -1,7 +1,7 @@
 //! The descriptor of strings.
 
 use bytes::Bytes;
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 
 use super::Str;
 use crate::commands::Txn;
@@ -20,7 +20,6 @@ pub struct StringType;
 impl DataType for StringType {
     const DESCRIPTOR: Descriptor = Descriptor {
         name: "string",
-        level: FeatureLevel::BASE,
         order: Order::Subkey,
         keeps_empty: true,
         has_named_items: false,

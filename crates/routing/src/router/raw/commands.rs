@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::{ArgList, Call, DataCommand};
 use keyval_faults::planted::{self, Bug};

@@ -4,7 +4,6 @@
 mod commands;
 mod retry;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -12,9 +11,9 @@ use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::errors;
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_faults::planted::{self, Bug};
+use keyval_messages::batch::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_messages::batch::{CommandBatch, Numbering, Positions};
 use keyval_messages::client::Reply;
-use keyval_messages::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_resp::Protocol;
 use keyval_types::{Instant, NodeId, ShardId, Version};
 use smallvec::{SmallVec, smallvec};
@@ -25,9 +24,7 @@ pub(super) use retry::Retried;
 use super::state::{Destination, Sent};
 use super::{Action, Effect, MAX_MESSAGE_BYTES, Router, refusals};
 pub use commands::ClientOptions;
-pub use keyval_replication::TailReply;
 use keyval_replication::exactly_once::{Attempt, WriteId, needs_numbers};
-use keyval_replication::is_tail_of_pair;
 
 /// A store that declines a command declines the rest of the message too. So that the other
 /// connections rarely pay for that, each gets messages of its own for this long afterwards.
@@ -47,8 +44,6 @@ pub enum RawInput {
     Submit(RawLists),
     /// The replies to a message, from a peer or else from a store of this node.
     Replies(Option<NodeId>, BatchReplies),
-    /// This node's own replica has the reply to a write that was sent to its head.
-    FromTail(TailReply),
     /// The worker's own connection to a node broke. It carries raw commands, but no requests.
     LinkDown(NodeId),
 }
@@ -70,8 +65,6 @@ pub enum RawEffect {
 #[derive(Debug, Default)]
 pub(super) struct RawState {
     block: BytesMut,
-    /// The id of each message that this node's replica may answer, by the number of its write.
-    left_to_tails: BTreeMap<u64, u64>,
     /// The lists whose next commands become requests at the end of this step.
     #[expect(clippy::vec_box, reason = "the boxes travel between sessions and the router")]
     pub to_retry: Vec<Box<RawCommands>>,
@@ -118,7 +111,6 @@ impl Router {
         match input {
             RawInput::Submit(lists) => self.on_raw_submit(now, lists, effects),
             RawInput::Replies(peer, replies) => self.on_raw_replies(now, peer, replies, effects),
-            RawInput::FromTail(from_tail) => self.on_tail_reply(now, from_tail, effects),
             RawInput::LinkDown(peer) => self.abandon_link(now, peer, |sent| sent.raw.is_some(), effects),
         }
     }
@@ -176,7 +168,7 @@ impl Router {
         let RawCommands { shard, client, writes, ref dictionary, .. } = *message.lists[0];
         let groups = if writes { dictionary.groups().version() } else { 0 };
         if writes && needs_numbers(dictionary) {
-            self.number_raw(id, to, &mut message);
+            self.number_raw(to, &mut message);
         }
         let block = &mut self.raw.block;
         if !block.try_reclaim(bytes) {
@@ -203,7 +195,7 @@ impl Router {
     }
 
     /// Gives each position of a message with writes a number (guard G28 in docs/internals/protocol.md).
-    fn number_raw(&mut self, id: u64, to: Destination, message: &mut RawMessage) {
+    fn number_raw(&mut self, to: Destination, message: &mut RawMessage) {
         let count = message.commands();
         let dictionary = &message.lists[0].dictionary;
         message.hold = (!planted::is(Bug::LowWaterEarly)).then(|| self.numbers.hold());
@@ -213,15 +205,10 @@ impl Router {
             WriteId { sender: self.sender, number, low_water, version: dictionary.version, attempt: Attempt::First };
 
         let is_remote = to != Destination::Here;
-        let is_from_tail =
-            is_remote && count == 1 && is_tail_of_pair(dictionary.chain_of(message.shard()), &self.sender);
-        if is_from_tail {
-            self.raw.left_to_tails.insert(number, id);
-        }
         // A reply from this node's own store is never lost, so no read is repeated there.
         let numbers_reads = is_remote && !planted::is(Bug::ReadNotNumbered);
         let reads = if numbers_reads { reads_before_writes(&message.lists) } else { Positions::default() };
-        message.numbering = Some(Numbering { first, is_from_tail, reads });
+        message.numbering = Some(Numbering { first, is_from_tail: false, reads });
     }
 
     fn on_raw_replies(&mut self, now: Instant, peer: Option<NodeId>, replies: BatchReplies, effects: &mut Vec<Effect>) {
@@ -265,30 +252,15 @@ impl Router {
         });
     }
 
-    fn on_tail_reply(
-        &mut self,
-        now: Instant,
-        TailReply { number, mut reply, .. }: TailReply,
-        effects: &mut Vec<Effect>,
-    ) {
-        let Some(&id) = self.raw.left_to_tails.get(&number) else { return };
-        if reply.is_none() {
-            return self.abandon(now, id, &refusals::unanswered(&self.name_of(self.sent[&id].to)), effects);
-        }
-        let sent = self.sent.remove(&id).expect("a message that has ended is left to no tail");
-        let message = sent.raw.expect("the message has raw commands");
-        self.end_raw(message, effects, |write, _| write.answer(reply.take().expect("it is the only command")));
-    }
-
     /// Whether a message to another node is not worth waiting for under the current dictionary. If the
-    /// shard's chain has changed, reads should follow it at once, and no tail will reply (guard G33).
+    /// shard's chain has changed, reads should follow it at once.
     /// Numbered writes follow a new head, because the link to the old one may be the reason for it.
     pub(super) fn is_outdated(&self, message: &RawMessage, to: NodeId) -> bool {
         let list = &message.lists[0];
         let chain = self.chain(list.shard.first_range());
         let has_changed = chain.is_none_or(|chain| chain.changed > list.dictionary.version);
         let has_new_head = chain.and_then(|chain| chain.head()).is_some_and(|head| head.node != to);
-        let is_resent = message.numbering.is_some_and(|numbering| numbering.is_from_tail || has_new_head);
+        let is_resent = message.numbering.is_some() && has_new_head;
         has_changed && (!list.writes || is_resent)
     }
 
@@ -336,9 +308,6 @@ impl Router {
         }
         if let Some(hold) = hold {
             self.numbers.release(hold);
-        }
-        if let Some(Numbering { first, is_from_tail: true, .. }) = numbering {
-            self.raw.left_to_tails.remove(&first.number);
         }
     }
 

@@ -1,16 +1,16 @@
 //! Tests of how raw commands share messages, and of what happens to those that get no reply.
 
 use bytes::Bytes;
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 use keyval_engine::commands::{Args, Call};
 use keyval_messages::batch::CommandBatch;
-use keyval_messages::forwarding::{BatchReplies, ReplyInfo};
+use keyval_messages::batch::{BatchReplies, ReplyInfo};
 use keyval_resp::Protocol;
 use keyval_types::{Database, RangeId, ShardId};
 
 use super::*;
 use crate::router::raw::ClientOptions;
-use crate::router::raw::{RawCommands, RawReply, TailReply};
+use crate::router::raw::{RawCommands, RawReply};
 
 const CLIENT: ClientOptions =
     ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
@@ -158,27 +158,6 @@ fn invalid_replies_are_reported_and_count_as_lost() {
         let effects = case.reply(replies);
         assert!(effects.contains(&Effect::Raw(RawEffect::InvalidReplies(TWO))));
         assert_eq!(attempts(&effects), [IN_DOUBT]);
-    }
-}
-
-#[test]
-fn the_tail_of_a_pair_answers_a_lone_write_or_has_it_resent() {
-    for reply in [Some(Reply::ok()), None] {
-        let mut case = Case::new(Some(TWO));
-        let mut pair = dictionary(2, Some(TWO));
-        let tail = Replica { node: ME, incarnation: INCARNATION, state: ReplicaState::Serving };
-        Arc::make_mut(&mut pair.chains[0]).holders.push(tail);
-        case.step(adopt(pair));
-        let effects = case.queue(&["w"]);
-        let numbering = messages(&effects)[0].numbering.unwrap();
-        assert!(numbering.is_from_tail);
-        let from_tail =
-            TailReply { worker: 0, range: RangeId(0), number: numbering.first.number, reply: reply.clone() };
-        let effects = case.step(Input::Raw(RawInput::FromTail(from_tail)));
-        match reply {
-            Some(_) => assert_eq!(returned(&effects), ["1: OK"]),
-            None => assert_eq!(attempts(&effects), [IN_DOUBT]),
-        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Tests that numbered commands are resent when their outcome is unknown.
 
 use keyval_messages::request::{BlockingStep, RangeOperation, WaiterId};
-use keyval_types::FeatureLevel;
 
 use super::*;
 use crate::router::resending::is_head_lost;
@@ -56,15 +55,6 @@ fn a_prepare_waits_for_the_reply_of_its_old_head() {
     case.submit(1, &[prepare()]);
     assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), []);
     assert_eq!(first_reply(&case.carried(TWO, 1, vec![ok()])), "OK");
-}
-
-#[test]
-fn a_prepare_is_not_sent_again_while_a_head_could_run_it_twice() {
-    let mut case = Case::new(Some(TWO));
-    case.step(adopt(dictionary(2, Some(TWO)).with_feature_level(FeatureLevel(12))));
-    assert_eq!(ids(&case.submit(1, &[prepare()])), [None]);
-    assert!(first_reply(&case.step(Input::LinkDown(TWO))).starts_with("UNCERTAIN"));
-    assert_eq!(sent(&case.until(case.now + PARK)), []);
 }
 
 #[test]

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::GroupChange;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::GroupChange;
 use keyval_engine::commands::groups::{GroupOrigin, GroupTable, Pattern};
 use keyval_messages::ownership::Chain;
 use keyval_types::{Database, Generation, RangeId};

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::memory_rules::MemoryRules;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::memory_rules::MemoryRules;
 use keyval_store::store::Store;
 use keyval_types::{Database, Eviction, RangeId, Version};
 
@@ -105,7 +105,7 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use keyval_control::memory_rules::{MemoryRule, Scope};
+    use keyval_dictionary::memory_rules::{MemoryRule, Scope};
 
     use super::*;
 

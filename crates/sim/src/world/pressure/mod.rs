@@ -13,9 +13,9 @@ mod usage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::GroupChange;
-use keyval_control::memory_rules::{MemoryRule, MemoryRules, RuleChange, Scope};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::GroupChange;
+use keyval_dictionary::memory_rules::{MemoryRule, MemoryRules, RuleChange, Scope};
 use keyval_types::{Database, Eviction, KeyspaceEvents, RangeId, Version};
 use rand::Rng;
 use rand::seq::SliceRandom;

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::memory_rules::Scope;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::memory_rules::Scope;
 use keyval_engine::keyspace::Keyspace;
 use keyval_types::{RangeId, Version};
 

@@ -18,10 +18,9 @@ use super::execution::{
 use super::indexes::Indexes;
 use crate::large_transfers::LargeTransfers;
 use crate::store::{Config, Effect, Outcomes};
-use keyval_control::compatibility::effective_config;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::Evidence;
-use keyval_control::redis_version::RedisVersion;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::groups::Evidence;
+use keyval_dictionary::redis_version::RedisVersion;
 use keyval_engine::commands::{CallContext, ChangeLog, Options};
 use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::request::Outcome;
@@ -147,7 +146,7 @@ impl StoreContext {
     pub fn adopt(&mut self, now: Instant, dictionary: &Arc<Dictionary>) {
         self.resources.replies.adopt(self.env.mesh.dictionary().map(Arc::as_ref), dictionary);
         self.env.adopt(now, dictionary);
-        self.stream_nodes = NodeLimits::of(&effective_config(dictionary));
+        self.stream_nodes = NodeLimits::of(&dictionary.config);
         self.follows_redis_8 = RedisVersion::of(dictionary).major() >= 8;
         if dictionary.groups().version() != self.groups.version() {
             self.cleared = Cleared::default();

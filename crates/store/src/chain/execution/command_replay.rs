@@ -21,7 +21,7 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{ChangeRef, DataRef, ReplicatedCommand, Write};
 use keyval_messages::ownership::ReplicationMode;
 use keyval_replication::{Replication, command_bytes};
-use keyval_types::{FeatureLevel, Now};
+use keyval_types::Now;
 
 /// The approximate wire overhead of a change.
 const CHANGE_BYTES: usize = 10;
@@ -35,7 +35,7 @@ pub(super) fn recipe(
     ctx: &Context,
 ) -> Option<ReplicatedCommand> {
     let wanted = ctx.shared.env.mesh.mode() == ReplicationMode::Command
-        && command.work.level == FeatureLevel::BASE
+        && command.work.is_replayable
         && !log.changes().any(ChangeRef::needs_data_types)
         && replication.downstream().has_serving_successor()
         && command_bytes(&args) < log.changes().map(|change| CHANGE_BYTES + change.data_bytes()).sum();
@@ -57,10 +57,12 @@ pub(super) fn offered_recipe(
 /// Replays a replicated command on this copy, and returns the resulting write. None if the result differs from the head's.
 pub(super) fn replay(keyspace: &mut Keyspace, recipe: &ReplicatedCommand, ctx: &Context) -> Option<Write> {
     let now = Now { wall_ms: recipe.wall_ms, ..ctx.now };
-    let options = match commands::resolve(Args(&arg_list(&recipe.words)))?.work.level {
+    let options = match commands::resolve(Args(&arg_list(&recipe.words)))?.work.is_replayable {
         // The head replicates a string command only if it wrote plain strings, so no string becomes blocks in the replay.
-        FeatureLevel::BASE => Options { packed_bytes: usize::MAX, ..Options::default() },
-        _ => Options { packed_bytes: ctx.shared.env.limits.packed_bytes, follows_redis_8: true, ..Options::default() },
+        true => Options { packed_bytes: usize::MAX, ..Options::default() },
+        false => {
+            Options { packed_bytes: ctx.shared.env.limits.packed_bytes, follows_redis_8: true, ..Options::default() }
+        }
     };
     let changes = commands::execute_with(options, keyspace, now, &recipe.words).changes;
     (digest(changes.iter().map(ChangeRef::from)) == recipe.digest)

@@ -6,15 +6,13 @@
 use bytes::Bytes;
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::keyspace::readers::{self, Unsupported};
-use keyval_engine::keyspace::updates::{self, Changed, Cursor, Filters, Position, Reader, Request, Response, Update};
+use keyval_engine::keyspace::updates::{self, Changed, Cursor, Position, Reader, Request, Response};
 use keyval_messages::client::Reply;
-use keyval_messages::follow::FollowPosition;
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 use keyval_wire::codec;
 
 use crate::chain::context::Context;
-use keyval_replication::{OlderFollower, Replication};
+use keyval_replication::Replication;
 
 /// Whether these arguments of `MESH FOLLOW` are a mirror's.
 pub(super) fn is_mirror_request(arguments: &[Bytes]) -> bool {
@@ -40,57 +38,17 @@ pub(super) fn mirror_reply(
     replication.keep_for_mirror(read, ctx);
     // A keyspace that was loaded and not written since does not know yet how old its collections are.
     keyspace.note_write(replication.log().last_write_to(range).sequence);
-    let level = readers::level_at_head(&arguments[2]);
-    let filters = match known.zip(request.copy.as_ref()) {
-        _ if !readers::is_older(level) => Filters::Stored,
-        Some((position, (_, until))) => {
-            let follower =
-                replication.followers().older(ctx.instant()).take(range, level, &copy_position(position, until));
-            if follower.is_some() { Filters::Merged } else { Filters::MergedAnew }
-        }
-        None => Filters::Merged,
-    };
-    let mut response = mirror_response(replication, (range, keyspace), (&request, filters), known, has_intents, ctx);
-    if let Err(unsupported) = check_types(&response, level) {
-        return Reply::error(unsupported.to_string());
-    }
-    response.updates.iter_mut().for_each(|(key, update)| readers::unpack_update(key, update, level));
+    let response = mirror_response(replication, (range, keyspace), &request, known, has_intents, ctx);
     if response.starts_over || !response.updates.is_empty() {
         replication.note_follower_behind(ctx.instant());
     }
-    if let Some(until) = end_of_copy(&response).filter(|_| readers::is_older(level)) {
-        let position = copy_position(&response.position, until);
-        let follower = OlderFollower { level, position, last_seen: ctx.instant(), at_cut: None };
-        replication.followers().older(ctx.instant()).add(range, follower);
-    }
     Reply::bulk(codec::encode(&response))
-}
-
-/// The position by which the head knows an older mirror that has a copy in progress.
-fn copy_position(position: &Position, until: &Bytes) -> FollowPosition {
-    FollowPosition { applied: position.applied, after: Some(until.clone()), in_elements: true }
-}
-
-/// The last subkey of the copy that is in progress after this response.
-fn end_of_copy(response: &Response) -> Option<&Bytes> {
-    response.updates.iter().find_map(|(_, update)| match update {
-        Update::Patch(patch) => patch.until.as_ref(),
-        _ => None,
-    })
-}
-
-fn check_types(response: &Response, level: FeatureLevel) -> Result<(), Unsupported> {
-    response.updates.iter().try_for_each(|(_, update)| match update {
-        Update::Packed(value) => readers::check_collection(&value.data, level),
-        Update::Patch(patch) => readers::check_collection(&patch.header.data, level),
-        Update::Absent | Update::Elsewhere | Update::String(_) | Update::Expiry(_) | Update::Deferred => Ok(()),
-    })
 }
 
 fn mirror_response(
     replication: &Replication,
     (range, keyspace): (RangeId, &Keyspace),
-    (request, filters): (&Request, Filters),
+    request: &Request,
     known: Option<&Position>,
     has_intents: bool,
     ctx: &Context,
@@ -105,13 +63,11 @@ fn mirror_response(
     let is_home = |key: &[u8]| fence.is_none_or(|fence| fence.admits_key(key, keyspace));
     let known = known.filter(|_| !changed.is_flushed());
     let (updates, cursor) = match known {
-        Some(position) => {
-            Reader::new(&changed, request, wall_ms, &is_home).with_filters(filters).read(&position.cursor)
-        }
+        Some(position) => Reader::new(&changed, request, wall_ms, &is_home).read(&position.cursor),
         None => {
             let unchanged = Changed::new(keyspace, replication.log().last_write_to(range).sequence);
             let request = Request { takes_page: request.takes_page, ..Request::default() };
-            Reader::new(&unchanged, &request, wall_ms, &is_home).with_filters(filters).read(&Cursor::Start)
+            Reader::new(&unchanged, &request, wall_ms, &is_home).read(&Cursor::Start)
         }
     };
     Response {

@@ -19,7 +19,6 @@ use keyval_types::{Epoch, Instant, Sequence, prefetch};
 use super::Executor;
 use super::request::ReplyTo;
 use crate::chain::context::{Context, StoreContext};
-use crate::exactly_once::WriteId;
 use keyval_replication::Replication;
 
 /// The least time between two searches for replies that have timed out, each of which reads the whole queue.
@@ -181,18 +180,6 @@ impl Executor {
             return ctx.answer(to, Outcome::NotApplied(NotApplied::Busy));
         }
         self.reply_later(replication, ReplyTo { since: ctx.instant(), ..to }, reply.into(), ReplyKind::Read, ctx);
-    }
-
-    /// Leaves a write's reply to the tail, if that is safe. The write must be the last command that
-    /// ran, and its reply must be waiting. The reply must not overtake an invalidation (guard G33).
-    pub fn leave_reply_to_tail(&mut self, replication: &mut Replication, id: &WriteId, ctx: &mut Context) -> bool {
-        let is_left = !self.has_announcements() && replication.leave_reply_to_tail(id, ctx);
-        if is_left {
-            self.replies.queue.pop_back().expect("a reply is waiting");
-            self.replies.rewind_if_empty();
-            ctx.shared.load.remove_reply();
-        }
-        is_left
     }
 
     /// Sends the waiting replies whose writes are clean, if the leases are valid now.

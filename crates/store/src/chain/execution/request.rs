@@ -308,7 +308,7 @@ impl Executor {
         let words = &pending.request.words;
         let data = &mut self.ranges[range];
         match pending.kind {
-            RequestKind::Stamps => stamps_reply(replication, (range, &data.keyspace), ctx),
+            RequestKind::Stamps => stamps_reply(replication, range, ctx),
             RequestKind::Follow if is_mirror_request(words) => {
                 let has_intents = self.locks.intents.has_share_in(range);
                 mirror_reply(replication, (range, &mut data.keyspace), has_intents, words, ctx)

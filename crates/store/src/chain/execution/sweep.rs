@@ -110,10 +110,7 @@ impl Executor {
             return;
         }
         let garbage = Garbage::of(keyspace, self.locks.drafts(range));
-        let deletions = match replication.followers().understand_drops(ctx.instant()) {
-            true => [sweep.take_drops(&garbage, replication, limit.keys), garbage.sweep_hidden(limit)].concat(),
-            false => garbage.sweep(limit),
-        };
+        let deletions = [sweep.take_drops(&garbage, replication, limit.keys), garbage.sweep_hidden(limit)].concat();
         if deletions.is_empty() {
             sweep.debt = 0;
             return;

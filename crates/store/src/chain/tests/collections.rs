@@ -139,15 +139,6 @@ fn a_joiner_gets_a_collection_that_is_written_meanwhile() {
     }
 }
 
-/// A chain with a follower that would not understand a drop.
-fn pair_with_an_older_follower() -> TestMesh {
-    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
-    let words = ["MESH", "FOLLOW", "level:11:0"].map(|word| Bytes::from_static(word.as_bytes()));
-    let requests = vec![RangeRequest::command(R, words.to_vec().into(), false)];
-    mesh.step(A, Input::Batch { ticket: u64::MAX, from: A, requests });
-    mesh
-}
-
 #[test]
 fn a_deleted_collection_is_replicated_and_archived_as_one_record() {
     for (command, element, _) in &TYPES[..4] {
@@ -204,28 +195,14 @@ fn a_joiner_gets_the_records_of_a_clone() {
 }
 
 #[test]
-fn the_next_head_finishes_the_sweep_of_a_deleted_collection() {
-    let mut mesh = pair_with_an_older_follower();
-    mesh.fill("SADD big", " m{}", 3_000);
-    mesh.succeed("DEL big");
-    assert_eq!(mesh.keyspace(B).orphan_count(), 3_000);
-    mesh.run_for(3);
-    assert!((2_000..3_000).contains(&mesh.keyspace(B).orphan_count()));
-    mesh.serving(&[B]);
-    mesh.adopt_all();
-    mesh.run_for(1_000);
-    assert_eq!((mesh.keyspace(B).record_count(), mesh.keyspace(B).orphan_bytes()), (0, 0));
-}
-
-#[test]
 fn the_sweep_does_not_outrun_a_replica() {
-    let mut mesh = pair_with_an_older_follower();
-    mesh.fill("SADD big", " m{}", 20_000);
-    mesh.succeed("DEL big");
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.fill("RPUSH big", " e{}", 50_000);
+    mesh.succeed("LTRIM big 0 29999");
     mesh.advance(100);
     assert!(mesh.keyspace(A).orphan_count() > 17_000, "{}", mesh.keyspace(A).orphan_count());
     mesh.run_for(200);
-    assert_eq!(mesh.keyspace(B).record_count(), 0);
+    assert_eq!(mesh.keyspace(B).orphan_count(), 0);
 }
 
 #[test]

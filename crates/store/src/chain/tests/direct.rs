@@ -191,21 +191,3 @@ fn a_command_above_the_committed_feature_level_is_refused_without_effect() {
     );
     assert_eq!(incr_of_level(committed), Some(Reply::Integer(1)));
 }
-
-#[test]
-#[allow(deprecated)]
-fn the_deprecated_entry_points_still_work() {
-    use keyval_engine::deprecated::commands::{Fact, brief};
-
-    use crate::store::{Told, Written};
-
-    let (mut mesh, key) = (TestMesh::chain_of(&[A], 1, 1), tagged("a"));
-    let (now, key) = (mesh.now_of(A), key.as_bytes());
-    let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
-    let way = store.locate(key, true).expect("its range is held");
-    let mut write = |args: &[&[u8]]| store.write_at_once(now, way, &brief(args, now.wall_ms).expect("brief"), (0, 0));
-    assert_eq!(write(&[b"PSETEX", key, b"40", b"1"]), Written::Clean(Told::Ok));
-    assert_eq!(write(&[b"INCR", key]), Written::Clean(Told::Number(2)));
-    assert_eq!(store.look_at_once(now, way, key, Fact::Millis, false), Some(40));
-    assert_eq!(store.get_at_once(now, way, key, false).flatten().map(|entry| entry.data()), Some(&b"2"[..]));
-}

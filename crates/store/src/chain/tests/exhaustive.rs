@@ -13,9 +13,10 @@ use std::collections::hash_map::DefaultHasher;
 use std::fmt::{self, Write as _};
 use std::hash::Hasher;
 
-use super::tail::KEY;
 use super::*;
-use keyval_replication::is_tail_of_pair;
+
+/// A key in the range under test.
+const KEY: &str = "3560";
 
 /// How many events of each kind may still happen.
 #[derive(Clone, Copy, Debug)]
@@ -36,8 +37,6 @@ struct Budget {
 #[derive(Clone, Copy, Debug, Default)]
 struct Features {
     replica_reads: bool,
-    /// Every write comes from a node that takes itself for the tail (guard G33 in docs/internals/protocol.md).
-    tail_replies: bool,
 }
 
 /// One event of a run.
@@ -46,8 +45,6 @@ enum Event {
     Deliver(NodeId, NodeId, bool),
     DeliverRewind,
     Write(NodeId),
-    /// The first node forwards a write to the second, and expects the reply from its own replica.
-    Forward(NodeId, NodeId),
     Read(NodeId),
     Adopt(NodeId),
     Lease(NodeId),
@@ -79,7 +76,6 @@ struct Operation {
 struct State {
     mesh: TestMesh,
     budget: Budget,
-    features: Features,
     operations: Vec<Operation>,
     steps: u64,
     /// Whether all serving replicas have died, so that earlier writes are no longer guaranteed to survive.
@@ -102,7 +98,7 @@ impl State {
         mesh.lease(A);
         mesh.deliver();
         let dictionaries = BTreeMap::new();
-        let mut first = Self { mesh, budget, features, operations: Vec::new(), steps: 0, lost: false, dictionaries };
+        let mut first = Self { mesh, budget, operations: Vec::new(), steps: 0, lost: false, dictionaries };
         first.note_dictionary();
         first
     }
@@ -124,7 +120,7 @@ impl State {
             }
             let heads = node.store.inspect(R, mesh.now_of(*id)).is_some_and(|seen| seen.heads);
             if heads && left.writes > 0 {
-                events.extend(self.writes_at(*id));
+                events.push(Event::Write(*id));
             }
             let replica_reads = mesh.dictionary.settings.read_any.is_some();
             if (heads || replica_reads) && left.reads > 0 && !self.operations.is_empty() {
@@ -148,21 +144,6 @@ impl State {
         }
         if left.changes > 0 {
             events.extend(self.changes());
-        }
-        events
-    }
-
-    /// The ways in which a write can reach a head.
-    fn writes_at(&self, head: NodeId) -> Vec<Event> {
-        if !self.features.tail_replies {
-            return vec![Event::Write(head)];
-        }
-        let mut events = Vec::new();
-        for (id, node) in self.mesh.nodes.iter().filter(|(id, _)| **id != head) {
-            let sender = self.mesh.sessions_of(*id);
-            if node.dictionary.as_ref().is_some_and(|known| is_tail_of_pair(known.chain(R), &sender)) {
-                events.push(Event::Forward(*id, head));
-            }
         }
         events
     }
@@ -218,10 +199,6 @@ impl State {
             Event::Write(id) => {
                 let write = self.begin_write();
                 self.mesh.submit(id, &write);
-            }
-            Event::Forward(from, head) => {
-                let write = self.begin_write();
-                self.mesh.forward_alone(from, head, &write);
             }
             Event::Read(id) => {
                 self.budget.reads -= 1;
@@ -404,7 +381,7 @@ impl State {
     fn hash_replica(&self, node: &Node, print: &mut Fingerprint) {
         let (shared, replica) = node.store.internals(R);
         let Some(replica) = replica else { return };
-        let log = replica.replication.model_state(&shared.env, self.features.tail_replies, |at| self.ahead(at));
+        let log = replica.replication.model_state(&shared.env, |at| self.ahead(at));
         let _ = write!(print, "{log}{}", replica.executor.model_state());
         let _ = write!(print, "{:?}{:?}", shared.resources.window, shared.env.retain_until.map(|it| self.ahead(it)));
         let _ = write!(
@@ -518,17 +495,7 @@ fn no_interleaving_violates_an_invariant() {
 
 #[test]
 fn no_interleaving_violates_an_invariant_with_replica_reads() {
-    search_scopes("110120", Features { replica_reads: true, tail_replies: false });
-}
-
-#[test]
-fn no_interleaving_violates_an_invariant_with_replies_from_the_tail() {
-    search_scopes("111011", Features { replica_reads: false, tail_replies: true });
-}
-
-#[test]
-fn no_interleaving_violates_an_invariant_with_replica_reads_and_replies_from_the_tail() {
-    search_scopes("110120", Features { replica_reads: true, tail_replies: true });
+    search_scopes("110120", Features { replica_reads: true });
 }
 
 fn search_scopes(usual: &str, features: Features) {

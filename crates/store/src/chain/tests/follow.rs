@@ -4,13 +4,12 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use keyval_control::log_entry;
+use keyval_dictionary::log_entry;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition, follow_command};
 use keyval_messages::node::report::{self, FollowerProgress, Report};
 use keyval_messages::node::{LogEntry, Proposal};
 use keyval_messages::ownership::Pause;
-use keyval_types::Slot;
 use keyval_wire::codec;
 
 #[derive(Default)]
@@ -23,7 +22,7 @@ struct Follower {
 impl Follower {
     /// Sends one `MESH FOLLOW` for the writes up to `last`. Returns whether more is missing.
     fn submit(&mut self, mesh: &mut TestMesh, at: NodeId, last: Option<Sequence>) -> bool {
-        let words = follow_command(Slot(0), self.place.as_ref(), last);
+        let words = follow_command(R, self.place.as_ref(), last);
         let ticket = mesh.tickets;
         mesh.tickets += 1;
         let requests = vec![RangeRequest::command(R, words.into(), false)];
@@ -119,7 +118,7 @@ fn report_stored(mesh: &mut TestMesh) {
     let proposal = Proposal::Report(Box::new(Report::Progress(report::Follower::BackupLog, Some(progress))));
     let entry = LogEntry { wall_ms: Some(mesh.now.wall_ms), observations: Vec::new(), proposal: Some(proposal) };
     let mut dictionary = Dictionary::clone(&mesh.dictionary);
-    log_entry::replay(&log_entry::encode(entry, FeatureLevel::HIGHEST), &mut dictionary).unwrap();
+    log_entry::replay(&log_entry::encode(entry), &mut dictionary).unwrap();
     mesh.dictionary = Arc::new(dictionary);
     mesh.advance(1);
     mesh.adopt_all();

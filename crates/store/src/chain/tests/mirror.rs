@@ -6,7 +6,7 @@ use keyval_messages::chain::Value;
 use keyval_wire::codec;
 
 fn submit_encoded(mesh: &mut TestMesh, at: NodeId, encoded: Vec<u8>) -> u64 {
-    let mut words = [&b"MESH"[..], b"FOLLOW", b"any:0", updates::OPTION].map(Bytes::from_static).to_vec();
+    let mut words = [&b"MESH"[..], b"FOLLOW", b"level:13:0", updates::OPTION].map(Bytes::from_static).to_vec();
     words.push(encoded.into());
     let ticket = mesh.tickets;
     mesh.tickets += 1;

@@ -23,7 +23,6 @@ mod random;
 mod replies;
 mod scripts;
 mod shards;
-mod tail;
 mod transactions;
 mod transfer;
 mod waiting;
@@ -38,9 +37,9 @@ use bytes::Bytes;
 use crate::Machine;
 use crate::chain::{Limits, ReplicaSnapshot};
 use crate::store::{Config, Effect, Input, Store};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
-use keyval_control::heartbeat::{Adoption, Lease, Leases};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::{Adoption, Lease, Leases};
 use keyval_engine::commands::{Args, arg_list, resolve};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::{ChainFrame, ChangeRef, DataRef, ReplicaDigest};
@@ -269,11 +268,6 @@ impl TestMesh {
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
                 Effect::Recall(_) | Effect::CancelRecall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}
             }
-        }
-        // A forwarded write has its ticket as its number.
-        while let Some(from_tail) = self.nodes.get_mut(&id).expect("a node").store.take_tail_reply() {
-            let outcome = from_tail.reply.map_or(Outcome::Uncertain, Outcome::Replied);
-            assert!(self.outcomes.insert(from_tail.number, outcome).is_none(), "answered twice");
         }
         // Messages about memory limits arrive at once.
         while let Some((to, message)) = self.nodes.get_mut(&id).expect("a node").store.take_memory_message() {

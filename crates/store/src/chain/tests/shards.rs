@@ -7,10 +7,10 @@ mod pending_joins;
 mod resuming;
 mod rewinds;
 
-use keyval_control::log_entry;
+use keyval_dictionary::log_entry;
 use keyval_messages::follow::{FollowPosition, FollowReply, follow_command};
 use keyval_messages::node::{LogEntry, Proposal, Regroup};
-use keyval_types::{RangeId, ShardId, Slot};
+use keyval_types::{RangeId, ShardId};
 use keyval_wire::codec;
 
 use super::archiving::archived_range;
@@ -36,7 +36,7 @@ impl TestMesh {
         let regroup = Regroup { parents, children: children.iter().map(|ranges| ranges.to_vec()).collect() };
         let entry = LogEntry { wall_ms: None, observations: Vec::new(), proposal: Some(Proposal::Regroup(regroup)) };
         let mut dictionary = Dictionary::clone(&self.dictionary);
-        log_entry::replay(&log_entry::encode(entry, dictionary.feature_level()), &mut dictionary).unwrap();
+        log_entry::replay(&log_entry::encode(entry), &mut dictionary).unwrap();
         assert!(dictionary.version > self.dictionary.version, "the regroup was refused");
         self.dictionary = Arc::new(dictionary);
     }
@@ -104,7 +104,7 @@ impl TestMesh {
     }
 
     fn follow(&mut self, range: RangeId, position: Option<&FollowPosition>) -> FollowReply {
-        let words = follow_command(Slot(0), position, None);
+        let words = follow_command(RangeId(0), position, None);
         let Reply::Bulk(bytes) = self.run_request(RangeRequest::command(range, words.into(), false)) else { panic!() };
         codec::decode(&bytes).unwrap()
     }

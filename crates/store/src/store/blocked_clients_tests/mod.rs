@@ -4,7 +4,7 @@ mod node;
 
 use std::collections::BTreeMap;
 
-use keyval_control::spread::Spread;
+use keyval_dictionary::spread::Spread;
 
 use self::node::Node;
 

@@ -17,10 +17,10 @@ use crate::Machine;
 use crate::coordinator::{Config, Coordinator};
 use crate::router::{self, Effect, Input};
 use crate::store::{self, Store};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
-use keyval_control::heartbeat::{Adoption, Lease, Leases};
-use keyval_control::spread::Spread;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::spread::Spread;
+use keyval_dictionary::{Adoption, Lease, Leases};
 
 const ME: NodeId = NodeId(1);
 const INCARNATION: Incarnation = Incarnation(1);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyval_control::memory_rules::Scope;
+use keyval_dictionary::memory_rules::Scope;
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::compression::{
     Compressor, Cursor, Encoder, Goal, Sizes, finish_retry, provisional_bytes, uncompressed_bytes,

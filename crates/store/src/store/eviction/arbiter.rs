@@ -18,8 +18,8 @@ use super::random::Random;
 use super::spread_wait::{Fill, SpreadWait, Verdict};
 use crate::chain::{Allowance, Context, Limit, Pressure, Quota, Usage};
 use crate::store::Effect;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::memory_rules::Scope;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::memory_rules::Scope;
 
 /// Writes wait while a quota exceeds its limit by one part in this many.
 const SLACK_DIVISOR: usize = 64;

@@ -19,17 +19,16 @@ mod spread_wait;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyval_messages::forwarding::MemoryMessage;
+use keyval_messages::batch::MemoryMessage;
 use keyval_types::{Instant, NodeId, Now};
 
 use super::{Config, Effect, Store};
 use crate::chain::{Context, Memory, Policies, ShardReplica};
 use arbiter::Arbiter;
 use campaign::patience;
-use keyval_control::compatibility::Compatibility;
-use keyval_control::dictionary::Dictionary;
-use keyval_control::memory_rules::{Scope, ScopeUsage};
-use keyval_control::spread::Prospect;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::memory_rules::{Scope, ScopeUsage};
+use keyval_dictionary::spread::Prospect;
 use keyval_replication::earliest;
 use orders::Orders;
 use population::Heads;
@@ -164,20 +163,17 @@ impl Duties {
 impl Store {
     /// Queues a message from another store, of this node or of another. The store must then get an input, at least
     /// [`Input::Timer`](super::Input::Timer).
-    #[doc(hidden)]
     pub fn receive_memory_message(&mut self, from: NodeId, message: &MemoryMessage) {
         self.evictor.duties.mail.receive(from, &message.payload);
     }
 
     /// The next message for other stores, with the node that has them. The caller must take all after each step.
-    #[doc(hidden)]
     #[inline]
     pub fn take_memory_message(&mut self) -> Option<(NodeId, MemoryMessage)> {
         self.evictor.duties.mail.take_outgoing()
     }
 
     /// The memory and the evictions of each database that this store has or had keys of, and of each key group with a rule.
-    #[doc(hidden)]
     pub fn scope_usage(&self) -> Vec<(Scope, ScopeUsage)> {
         let (memory, policies) = (&self.shared.memory, self.shared.memory.policies());
         let mut all: BTreeMap<Scope, ScopeUsage> =
@@ -192,7 +188,6 @@ impl Store {
     }
 
     /// Whether writes may be waiting for the mesh to spread, and so for the copies that this store sends.
-    #[doc(hidden)]
     pub fn is_waiting_for_spread(&self) -> bool {
         self.shared.memory.is_waiting_for_spread()
     }
@@ -200,8 +195,7 @@ impl Store {
     /// Adopts the limits and policies of a dictionary, after its `CONFIG SET` parameters.
     pub(super) fn adopt_memory_rules(&mut self, now: Now, dictionary: &Dictionary) {
         let workers = self.config.workers;
-        let container_limit = self.container_limit.filter(|_| Compatibility::of(dictionary) >= Compatibility::V0_6);
-        let limit = self.node_memory(dictionary).or(container_limit);
+        let limit = self.node_memory(dictionary).or(self.container_limit);
         let policies = Policies::new(dictionary, limit, self.shared.env.limits.eviction);
         if let Some(arbiter) = &mut self.evictor.duties.arbiter {
             arbiter.adopt(now.instant, policies.limits(), dictionary, self.config.me);

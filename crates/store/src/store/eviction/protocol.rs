@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use keyval_messages::forwarding::MemoryMessage;
+use keyval_messages::batch::MemoryMessage;
 use keyval_types::{Eviction, NodeId, RangeId};
 use keyval_wire::codec;
 use serde::{Deserialize, Serialize};
@@ -141,7 +141,7 @@ mod tests {
     use keyval_types::Database;
 
     use super::*;
-    use keyval_control::memory_rules::Scope;
+    use keyval_dictionary::memory_rules::Scope;
 
     #[track_caller]
     fn assert_form(message: &Message, bytes: &[u8]) {

@@ -12,8 +12,8 @@
 
 use std::time::Duration;
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::spread::Prospect;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::spread::Prospect;
 use keyval_types::{Instant, Version};
 
 /// An absent drone is waited for `replication.repair_after`, within these bounds. The lower one is

@@ -37,7 +37,8 @@ fn find(directory: &Path) -> Result<PathBuf, String> {
 /// The name of the base file, if there is one, and then those of the incremental files.
 fn parse(text: &[u8]) -> Result<Vec<PathBuf>, String> {
     let (mut names, mut has_base) = (Vec::new(), false);
-    let lines = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text).split(|byte| *byte == b'\n');
+    let text = keyval_os::text::read(text, u64::MAX).map_err(|error| error.to_string())?;
+    let lines = text.split(|byte| *byte == b'\n');
     for (line, number) in lines.map(<[u8]>::trim_ascii).zip(1_u64..) {
         if line.is_empty() || line.starts_with(b"#") {
             continue;

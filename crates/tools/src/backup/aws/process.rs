@@ -58,7 +58,7 @@ impl CredentialProvider for CredentialProcess {
         }
         let failed = |why: String| object_store::Error::Generic { store: "credential_process", source: why.into() };
         let Output { access_key_id, secret_access_key, session_token, expiration } = self.run().map_err(failed)?;
-        let expires = expiration.map(|time| humantime::parse_rfc3339_weak(&time).unwrap_or(now));
+        let expires = expiration.map(|time| time.parse::<jiff::Timestamp>().and_then(TryInto::try_into).unwrap_or(now));
         let credential =
             Arc::new(AwsCredential { key_id: access_key_id, secret_key: secret_access_key, token: session_token });
         *cached = Some((credential.clone(), expires.map(|expires| (expires - MARGIN).max(now + MARGIN))));

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
 use super::Variables;
@@ -49,9 +48,7 @@ fn read(variables: &Variables, variable: &str, file: &str) -> Result<BTreeMap<St
         _ => path,
     };
     let Ok(file) = File::open(&path) else { return Ok(BTreeMap::new()) };
-    let mut bytes = Vec::new();
-    let read = keyval_os::text::to_utf8(BufReader::new(file)).and_then(|mut text| io::copy(&mut text, &mut bytes));
-    read.map_err(|error| format!("{}: {error}", path.display()))?;
+    let bytes = keyval_os::text::read(file, u64::MAX).map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(parse(&String::from_utf8_lossy(&bytes)))
 }
 

@@ -59,9 +59,8 @@ impl Coverage {
         for record in list.flushes.iter().chain(&list.expired) {
             recorded.entry(record.flush.range).or_default().push(record.flush.wall_ms);
         }
-        let Some(spans) = &list.spans else { return Self::without_spans(list, recorded) };
         let mut by_range: BTreeMap<RangeId, Vec<RangeInclusive<u64>>> = BTreeMap::new();
-        for span in spans {
+        for span in list.spans.iter().flatten() {
             let mut times = span.from_ms..=span.to_ms.unwrap_or(u64::MAX);
             // A record proves that the node was not cut off yet.
             if span.is_cut_off {
@@ -70,17 +69,6 @@ impl Coverage {
                 times = span.from_ms..=(last_ms + FLUSH_DURATION_MS).min(*times.end());
             }
             by_range.entry(span.range).or_default().push(times);
-        }
-        Self(by_range)
-    }
-
-    /// For a node of release 0.4.0, which tells only since when it has served its present ranges.
-    fn without_spans(list: &FlushList, recorded: BTreeMap<RangeId, Vec<u64>>) -> Self {
-        let around = |wall_ms: u64| wall_ms.saturating_sub(FLUSH_DURATION_MS)..=wall_ms + FLUSH_DURATION_MS;
-        let mut by_range: BTreeMap<RangeId, Vec<RangeInclusive<u64>>> =
-            recorded.into_iter().map(|(range, times)| (range, times.into_iter().map(around).collect())).collect();
-        for (range, since_ms) in list.complete_since_ms.iter().enumerate() {
-            by_range.entry(RangeId(range as u16)).or_default().extend(since_ms.map(|since_ms| since_ms..=u64::MAX));
         }
         Self(by_range)
     }
@@ -297,15 +285,5 @@ mod tests {
         assert!(is_complete(&[&list]));
         list.events.push(FlushEvent { wall_ms: 60_000, database: None });
         assert!(!is_complete(&[&list]));
-    }
-
-    #[test]
-    fn a_node_without_spans_vouches_for_its_records_and_its_present_ranges() {
-        let mut list = FlushList { spans: None, ..node(0, None, &[(100, 7)]) };
-        assert_eq!(copies(&[&list, &node(0, None, &[(101, 7)])]), [(100, 2)]);
-        list.events.push(FlushEvent { wall_ms: 60_000, database: None });
-        assert!(!is_complete(&[&list]));
-        list.complete_since_ms = vec![Some(50)];
-        assert!(is_complete(&[&list]));
     }
 }

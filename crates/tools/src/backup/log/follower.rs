@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_engine::keyspace::Ledger;
-use keyval_messages::follow::{FollowPosition, FollowReply};
+use keyval_messages::follow::{FollowPosition, FollowReply, follow_command};
 use keyval_messages::shard_log::{Cursor, Cut, LogWrites};
 use keyval_os::clock::wall_ms;
 use keyval_types::{RangeId, Stamp};
@@ -21,7 +21,6 @@ use super::segment::{RangeWrites, Record};
 use super::store::Store;
 use crate::backup::connection::Connection;
 use crate::backup::libraries::{self, Libraries};
-use crate::backup::ranges::Ranges;
 use crate::backup::state::MeshState;
 use crate::backup::{Failure, describe_mesh};
 
@@ -41,7 +40,6 @@ const PAGES_PER_REQUEST: usize = 16;
 struct Follower<'a> {
     job: &'a Job,
     connection: Connection,
-    ranges: Ranges,
     output: Output,
     /// See [`Cursor::scanned`].
     scanned: BTreeMap<RangeId, Stamp>,
@@ -66,7 +64,6 @@ pub fn run(job: &Job) -> Result<Infallible, Failure> {
     let mut follower = Follower {
         job,
         connection,
-        ranges,
         output,
         scanned: BTreeMap::new(),
         served: BTreeSet::new(),
@@ -222,7 +219,7 @@ impl Follower<'_> {
             return Ok(false);
         }
         let commands: Vec<_> =
-            ranges.iter().map(|range| self.ranges.follow(*range, self.copies.get(range), None)).collect();
+            ranges.iter().map(|range| follow_command(*range, self.copies.get(range), None)).collect();
         for (range, page) in ranges.into_iter().zip(self.connection.read_all::<FollowReply>(&commands)?) {
             let Some(mut page) = page else {
                 self.served.remove(&range);

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::PathBuf;
 
-use keyval_control::backups::describe_span;
+use keyval_dictionary::backups::describe_span;
 use keyval_types::Database;
 use serde::Serialize;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::scripting::{check_library, load_limits};
+use keyval_engine::commands::scripting::{DEFAULT_REDIS_VERSION, check_library, load_limits};
 use keyval_engine::rdb;
 use keyval_os::clock::wall_ms;
 
@@ -84,7 +84,7 @@ fn has_namesake(source: &Bytes, others: &[Bytes]) -> bool {
 
 /// Empty if the library does not load here. The mesh then decides.
 fn function_names(source: &[u8]) -> Vec<String> {
-    let library = check_library(source, &load_limits(|| Duration::from_millis(wall_ms())));
+    let library = check_library(source, DEFAULT_REDIS_VERSION, &load_limits(|| Duration::from_millis(wall_ms())));
     library.map(|library| library.functions.into_keys().collect()).unwrap_or_default()
 }
 

@@ -96,9 +96,5 @@ impl Arguments {
 }
 
 fn quote_for_shell(argument: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/.-_:".contains(letter);
-    if !argument.is_empty() && argument.chars().all(is_plain) {
-        return argument.to_owned();
-    }
-    format!("'{}'", argument.replace('\'', r"'\''"))
+    shlex::try_quote(argument).expect("an argument of a process has no zero byte").into_owned()
 }

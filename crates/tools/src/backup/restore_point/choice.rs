@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
-use keyval_control::backups::describe_span;
+use keyval_dictionary::backups::describe_span;
 use keyval_os::clock::wall_ms;
-use keyval_types::{MeshId, Stamp};
+use keyval_types::{MeshId, Stamp, time_text};
 
 use super::damaged_backups;
 use super::live_mesh::LiveMesh;
@@ -300,7 +300,7 @@ impl<'a> Search<'a> {
         Some(format!(
             "the data is from after the mesh lost keys, at {}; --before {} restores the last data from before that",
             time(loss_ms),
-            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(good_ms + 1))
+            time_text::format_time_ms(UNIX_EPOCH + Duration::from_millis(good_ms + 1))
         ))
     }
 
@@ -431,5 +431,5 @@ fn describe_incomplete(point: Point, data_ms: u64) -> String {
 }
 
 fn distance(from_ms: u64, to_ms: u64) -> impl std::fmt::Display {
-    humantime::format_duration(Duration::from_millis(to_ms - from_ms))
+    time_text::format_duration(Duration::from_millis(to_ms - from_ms))
 }

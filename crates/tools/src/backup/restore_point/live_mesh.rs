@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use keyval_control::backups::{BackupStatus, FullStatus};
-use keyval_control::operations::FollowerStatus;
+use keyval_dictionary::operations::FollowerStatus;
 use keyval_os::clock::wall_ms;
 use keyval_types::MeshId;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keyval_control::compatibility::Compatibility;
-use keyval_control::operations::DEFAULT;
-use keyval_control::spread::Spread;
+use keyval_dictionary::compatibility::Compatibility;
+use keyval_dictionary::operations::DEFAULT;
+use keyval_dictionary::spread::Spread;
 use keyval_dispatch::mesh::{SavedRule, SettingsReport, unset_value};
 use keyval_engine::commands::groups::Pattern;
 
@@ -35,7 +35,11 @@ fn configure(key: &str, value: &str) -> RestoreStep {
 
 pub fn add_settings(steps: &mut Steps, wanted: &MeshState, present: &MeshState, has_backup_target: bool) {
     let (Some(saved), Some(current)) = (&wanted.settings, &present.settings) else { return };
-    add_compatibility(steps, wanted.compatibility.as_deref(), present.compatibility.as_deref());
+    if let Some(release) = wanted.compatibility().filter(|release| *release < Compatibility::NEWEST) {
+        steps.warnings.push(format!(
+            "the backup's mesh had the defaults of release {release}; CHANGELOG.md lists those that differ, under 0.8.0"
+        ));
+    }
     if saved.pin_zero != current.pin_zero {
         steps.before_keys.push(configure("databases.pin_zero", &saved.pin_zero.to_string()));
     }
@@ -62,19 +66,6 @@ pub fn add_settings(steps: &mut Steps, wanted: &MeshState, present: &MeshState, 
                 "{key} stays {is}, but was {was} in the backup's mesh; `keyval ctl config set {key} {was}` changes it"
             ));
         }
-    }
-}
-
-/// The defaults decide the memory limits, so they come before the keys. A mesh of 0.3.0 has no `current` value, and cannot
-/// change it.
-fn add_compatibility(steps: &mut Steps, saved: Option<&str>, current: Option<&str>) {
-    let key = Compatibility::KEY;
-    let saved = saved.unwrap_or(Compatibility::V0_3.name());
-    if let Some(current) = current.filter(|current| *current != saved) {
-        steps.before_keys.push(configure(key, saved));
-        steps.warnings.push(format!(
-            "{key} was {current}, and is now {saved} as in the backup's mesh; `keyval ctl {key}` lists what that changes"
-        ));
     }
 }
 
@@ -183,11 +174,15 @@ mod tests {
             let sizing = [("replication.factor", factor), ("replication.min_copies", "1")];
             let sizing = sizing.map(|(key, value)| (key.to_owned(), value.to_owned()));
             let settings = SettingsReport { sizing: sizing.into(), ..SettingsReport::default() };
-            MeshState { settings: Some(settings), ..MeshState::default() }
+            MeshState { settings: Some(settings), compatibility: Some("0.7".into()), ..MeshState::default() }
         };
         let mut steps = Steps::default();
         add_settings(&mut steps, &state("3"), &state("2"), true);
         assert!(steps.warnings.len() == 1 && steps.warnings[0].contains("set replication.factor 3"), "{steps:?}");
         assert_eq!(steps.all().count(), 0);
+
+        let mut steps = Steps::default();
+        add_settings(&mut steps, &MeshState { compatibility: None, ..state("2") }, &state("2"), true);
+        assert!(steps.warnings[0].contains("defaults of release 0.3") && steps.all().count() == 0, "{steps:?}");
     }
 }

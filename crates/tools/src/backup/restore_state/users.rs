@@ -4,6 +4,7 @@ use bytes::Bytes;
 use keyval_acl::DEFAULT_USER;
 
 use super::steps::{RestoreStep, Steps};
+use crate::backup::Failure;
 use crate::backup::scalars::Blob;
 
 /// The rules that take away all permissions of a user, and leave its passwords.
@@ -56,6 +57,15 @@ impl User {
         step.command.extend(reset.split(' ').map(Bytes::from).chain(rules));
         Some(step)
     }
+}
+
+/// A line of `ACL LIST` with the permissions that the former ACL categories of `FT.*` gave its user.
+pub fn pin_search_permissions(line: &Blob) -> Result<Blob, Failure> {
+    let Some(User { name, rules }) = User::parse(line) else { return Ok(line.clone()) };
+    let rules: Vec<&[u8]> = rules.iter().map(|rule| &rule[..]).collect();
+    let user = keyval_acl::User::default().with_rules(&rules, &keyval_dispatch::acl::find_name);
+    let user = user.map_err(|why| Failure::Input(format!("the backup's user {}: {why}", name.escape_ascii())))?;
+    Ok(Blob([b"user ", &name[..], b" ", &user.with_search_permissions_pinned().describe()].concat().into()))
 }
 
 /// `login` is the restore's own user.

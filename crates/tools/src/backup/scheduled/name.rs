@@ -1,6 +1,8 @@
 //! The names of scheduled backups. Retention touches nothing that has another name.
 
-use chrono::{DateTime, NaiveDateTime};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use keyval_os::clock::wall_ms;
 use keyval_types::MeshId;
 
@@ -13,8 +15,8 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// For example `keyval-20260301T120000Z-MESH`, so that names sort by time.
 pub fn of(mesh: MeshId, scheduled_ms: u64) -> String {
-    let time = DateTime::from_timestamp_millis(scheduled_ms as i64).unwrap_or_default();
-    format!("keyval-{}-{mesh}", time.format(TIME_FORMAT))
+    let time = Timestamp::from_millisecond(scheduled_ms as i64).unwrap_or_default();
+    format!("keyval-{}-{mesh}", time.strftime(TIME_FORMAT))
 }
 
 /// The name for the backup that is due at this time. A backup that has the name already must be the
@@ -35,6 +37,6 @@ pub fn parse(name: &str) -> Option<(MeshId, u64)> {
 
 /// The scheduled time in Unix milliseconds, if this is the name of a scheduled backup of this mesh.
 pub fn scheduled_ms(name: &str, mesh: MeshId) -> Option<u64> {
-    let time = NaiveDateTime::parse_from_str(name.split('-').nth(1)?, TIME_FORMAT).ok()?;
-    u64::try_from(time.and_utc().timestamp_millis()).ok().filter(|ms| of(mesh, *ms) == name)
+    let time = DateTime::strptime(TIME_FORMAT, name.split('-').nth(1)?).ok()?;
+    u64::try_from(Offset::UTC.to_timestamp(time).ok()?.as_millisecond()).ok().filter(|ms| of(mesh, *ms) == name)
 }

@@ -15,7 +15,7 @@ use crate::backup::folder::{DATA, Data, FolderError, MANIFEST};
 use crate::backup::log::Store;
 use crate::backup::objects::{Listing, Objects};
 use crate::backup::{Failure, Target};
-use keyval_control::backups::TimeZone;
+use keyval_dictionary::backups::TimeZone;
 
 /// A backup that is dated further ahead was taken under a wrong clock. It must not count as the newest for years.
 pub const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
@@ -58,7 +58,7 @@ pub fn held(entries: &[Entry]) -> Vec<Hold> {
 }
 
 /// Which backups are kept.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Retention {
     /// The number of newest ones, at least one. The log of a continuous backup reaches back to the oldest of these.
     pub last: usize,
@@ -84,7 +84,8 @@ impl Retention {
         // The Unix epoch was on a Thursday.
         let tiers = [(self.hourly, 1, 0), (self.daily, 24, 0), (self.weekly, 7 * 24, 3 * 24)];
         let kept = tiers.into_iter().flat_map(|(count, hours, offset): (usize, i64, i64)| {
-            let period = move |time_ms: &u64| (self.time_zone.local_hours(*time_ms) + offset).div_euclid(hours);
+            let zone = &self.time_zone;
+            let period = move |time_ms: &u64| (zone.local_hours(*time_ms) + offset).div_euclid(hours);
             times_ms.chunk_by(move |one, next| period(one) == period(next)).take(count).map(|times| times[0])
         });
         kept.collect()

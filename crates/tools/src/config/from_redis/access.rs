@@ -10,7 +10,7 @@ use std::io::Read;
 use bytes::Bytes;
 use keyval_acl::{DEFAULT_USER, PasswordHash, User, check_name, file};
 use keyval_dispatch::acl::find_name;
-use keyval_os::output::{escape_field, hexadecimal};
+use keyval_os::output::escape_field;
 
 use super::conversion::Conversion;
 use super::report::{ACL_PREFIX, Verdict};
@@ -33,7 +33,7 @@ impl Conversion {
         if limits_clients {
             let comment =
                 "Generated, because what keeps clients out does not cover the peer port. All nodes need the same one.";
-            self.report.set("mesh.secret", hexadecimal(&rand::random::<[u8; 24]>()), comment);
+            self.report.set("mesh.secret", hex::encode(rand::random::<[u8; 24]>()), comment);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Reads a redis.conf together with the files that it includes.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use keyval_types::glob;
@@ -41,8 +41,7 @@ struct Reader {
 
 impl Reader {
     fn load(&mut self, input: impl BufRead) -> io::Result<Vec<u8>> {
-        let mut text = Vec::new();
-        keyval_os::text::to_utf8(input)?.take((MAX_TOTAL_BYTES - self.bytes) as u64 + 1).read_to_end(&mut text)?;
+        let text = keyval_os::text::read(input, (MAX_TOTAL_BYTES - self.bytes) as u64 + 1)?;
         (self.files, self.bytes) = (self.files + 1, self.bytes + text.len());
         if self.bytes > MAX_TOTAL_BYTES || self.files > MAX_FILES {
             let mebibytes = MAX_TOTAL_BYTES >> 20;

@@ -5,6 +5,7 @@ use std::fmt;
 
 use keyval_os::output::escape_field;
 use keyval_settings::{Settings, Sources, check_value, keys};
+use toml_writer::{ToTomlValue, TomlStringBuilder};
 
 use super::syntax::Directive;
 
@@ -167,7 +168,7 @@ fn mention(Directive { written_name, place, .. }: &Directive) -> String {
 
 /// Quotes and escapes text as a TOML string.
 pub(crate) fn quote(text: &str) -> String {
-    format!("\"{}\"", escape_field(&text.replace('\\', "\\\\").replace('"', "\\\"")))
+    escape_field(&TomlStringBuilder::new(text).as_basic().to_toml_value()).into()
 }
 
 /// Writes `text` as wrapped TOML comment lines. It is escaped, so that a line break in a file name cannot end the comment.

@@ -113,7 +113,11 @@ fn only_the_port_of_redis_is_reachable_from_other_hosts() {
     ] {
         let Converted { settings, warnings, .. } = converted(text);
         assert_eq!((settings.client.listen.to_string().as_str(), !warnings.is_empty()), (listen, is_flagged), "{text}");
-        assert!([settings.cluster, settings.console, settings.peer].iter().all(|port| port.listen.ip().is_loopback()));
+        assert!(
+            [settings.cluster.listen, settings.console.listen, settings.peer.listen]
+                .iter()
+                .all(|port| port.ip().is_loopback())
+        );
     }
     let cluster =
         converted("cluster-enabled yes\nport 7000\ncluster-announce-ip ::7\ncluster-announce-port 1").settings;

@@ -5,7 +5,7 @@ mod read_ahead;
 mod reading;
 
 use bytes::{Buf, BytesMut};
-use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_messages::batch::MAX_BATCH_COMMANDS;
 use keyval_pipeline::{Pipeline, Turn};
 use keyval_resp::{Limits, Parser, ProtocolError};
 use keyval_store::direct::ParsedCommand;

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use keyval_control::incidents::{Data, IncidentStatus, Kind};
+use keyval_dictionary::incidents::{Data, IncidentStatus, Kind};
 use keyval_messages::node::report::Symptom;
 use keyval_settings::WebhookFormat;
+use keyval_types::time_text;
 use serde_json::{Value, json};
 
 use super::outbox::{Event, HOLD_MS, OUTAGE, Post};
@@ -14,8 +15,6 @@ pub(super) struct Sender<'a> {
     pub mesh: Option<String>,
     pub node: &'a str,
     pub wall_ms: u64,
-    /// Whether alerts are named after their kind. The routes for an older mesh expect one name.
-    pub names_alerts: bool,
 }
 
 /// The labels `alertname` and `kind`.
@@ -131,7 +130,7 @@ fn kind_of(incident: &IncidentStatus) -> AlertKind {
 
 fn labels((name, kind): AlertKind, incident: &str, severity: &str, sender: &Sender<'_>) -> Value {
     json!({
-        "alertname": if sender.names_alerts { name } else { "KeyvalIncident" },
+        "alertname": name,
         "kind": kind,
         "mesh": sender.mesh.as_deref().unwrap_or("none"),
         "incident": incident,
@@ -140,7 +139,7 @@ fn labels((name, kind): AlertKind, incident: &str, severity: &str, sender: &Send
 }
 
 fn time(wall_ms: u64) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall_ms)).to_string()
+    time_text::format_time_ms(UNIX_EPOCH + Duration::from_millis(wall_ms))
 }
 
 #[cfg(test)]
@@ -149,7 +148,7 @@ mod tests {
     use super::*;
 
     fn body(format: WebhookFormat, event: Event, incident: IncidentStatus) -> Value {
-        let sender = Sender { mesh: Some("ab12".into()), node: "n0", wall_ms: 0, names_alerts: true };
+        let sender = Sender { mesh: Some("ab12".into()), node: "n0", wall_ms: 0 };
         of(format, &Post { event, incident }, &sender)
     }
 

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_control::compatibility::Compatibility;
-use keyval_control::election::Published;
+use keyval_dictionary::Published;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Deliveries, Report};
 use keyval_settings::WebhookFormat;
@@ -43,7 +42,7 @@ const BACKLOG_MS: u64 = 10_000;
 const MAX_WAITING_TESTS: usize = 4;
 
 pub(super) async fn run(node: Arc<Node>) {
-    if !node.settings.alerts_webhook.is_set() {
+    if !node.settings.alerts.webhook.is_set() {
         return discard_deliveries(node).await;
     }
     let (sender, mut tests) = mpsc::channel(MAX_WAITING_TESTS);
@@ -55,7 +54,7 @@ pub(super) async fn run(node: Arc<Node>) {
         poster.follow(&published);
         match test {
             Some(answer) => {
-                let body = body::of_test(node.settings.alerts_format, &poster.sender(&published));
+                let body = body::of_test(node.settings.alerts.format, &poster.sender());
                 let result = poster.send(&body).await;
                 let _ = answer.send(result.map_err(|error| error.to_string()));
                 poster.record().await;
@@ -91,7 +90,7 @@ struct Poster {
 impl Poster {
     fn new(node: Arc<Node>) -> Self {
         let now = node.now();
-        let is_for_alertmanager = node.settings.alerts_format == WebhookFormat::Alertmanager;
+        let is_for_alertmanager = node.settings.alerts.format == WebhookFormat::Alertmanager;
         Self {
             node,
             outbox: Outbox::new(is_for_alertmanager, now.wall_ms.saturating_sub(BACKLOG_MS)),
@@ -136,7 +135,7 @@ impl Poster {
         let is_mine = |post: &Post| posts_all || post.incident.id == OUTAGE && post.incident.ended_ms.is_some();
         while !self.must_wait() {
             let Some(post) = self.outbox.due(now).find(is_mine) else { break };
-            let body = body::of(self.node.settings.alerts_format, &post, &self.sender(published));
+            let body = body::of(self.node.settings.alerts.format, &post, &self.sender());
             let result = self.send(&body).await;
             if result.err().is_none_or(|error| error.is_permanent()) {
                 self.outbox.settle(&post, self.node.now());
@@ -155,17 +154,16 @@ impl Poster {
         is_asked_to || self.failed_at.is_some_and(|at| now.instant.since(at) < RETRY_PAUSE)
     }
 
-    fn sender(&self, published: &Published) -> Sender<'_> {
+    fn sender(&self) -> Sender<'_> {
         Sender {
             mesh: self.node.mesh().map(|mesh| mesh.to_string()),
             node: &self.node.me.name,
             wall_ms: self.node.now().wall_ms,
-            names_alerts: Compatibility::of(&published.dictionary) >= Compatibility::V0_6,
         }
     }
 
     async fn send(&mut self, body: &Value) -> Result<(), PostError> {
-        let result = webhook::post(&self.node.settings.alerts_webhook.0, body).await;
+        let result = webhook::post(&self.node.settings.alerts.webhook.0, body).await;
         let now = self.node.now();
         self.failure = result.as_ref().err().map(ToString::to_string);
         self.failed_at = None;

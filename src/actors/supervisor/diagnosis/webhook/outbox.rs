@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyval_control::incidents::{Data, IncidentStatus, Kind, State};
+use keyval_dictionary::incidents::{Data, IncidentStatus, Kind, State};
 use keyval_messages::node::report::Receipt;
 use keyval_types::{Instant, Now};
 
@@ -177,7 +177,7 @@ fn must_be_seen(incident: &IncidentStatus) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use keyval_control::incidents::Losses;
+    use keyval_dictionary::incidents::Losses;
     use serde_json::json;
 
     use super::Event::{Ended, Repeated, Started};

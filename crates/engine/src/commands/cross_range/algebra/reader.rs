@@ -6,7 +6,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_types::FeatureLevel;
 
 use super::read::{BYTES_PER_ELEMENT, Member, PAGE, Page, Read};
 use crate::commands::cross_range::executor::{Command, Executor};
@@ -93,7 +92,7 @@ impl<'a> Reader<'a> {
             selection: Vec::new(),
             skip: ranks.start,
             count: ranks.len(),
-            whole: if self.executor.layout.level >= FeatureLevel::WHOLE_OPERANDS { whole } else { 0 },
+            whole,
         })
     }
 }

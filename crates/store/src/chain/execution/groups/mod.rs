@@ -16,7 +16,7 @@ mod listing;
 mod local;
 mod view;
 
-use keyval_control::groups::RangeLoad;
+use keyval_dictionary::groups::RangeLoad;
 use keyval_engine::commands::cross_range::{RangeStep, StepResult};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_faults::planted::{self, Bug};

@@ -7,7 +7,7 @@ use keyval_engine::commands::{KeyMap, KeyScope};
 use keyval_types::{Database, RangeId};
 
 use super::ClearedKeys;
-use keyval_control::dictionary::Dictionary;
+use keyval_dictionary::Dictionary;
 
 /// What a store knows about where the keys of database 0 are. All of it comes from one dictionary.
 #[derive(Clone, Debug)]

@@ -28,7 +28,7 @@ pub(crate) use policies::{Limit, Policies, Pool, Quota};
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::RangeData;
-use keyval_control::memory_rules::Scope;
+use keyval_dictionary::memory_rules::Scope;
 use keyval_replication::Replication;
 
 pub use keyval_messages::heartbeat::FULL_LEVEL;

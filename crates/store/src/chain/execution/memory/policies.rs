@@ -8,8 +8,8 @@ use keyval_faults::planted::{self, Bug};
 use keyval_types::{Database, Eviction, RangeId};
 use serde::{Deserialize, Serialize};
 
-use keyval_control::dictionary::Dictionary;
-use keyval_control::memory_rules::Scope;
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::memory_rules::Scope;
 
 const ZERO: Scope = Scope::Database(Database::ZERO);
 

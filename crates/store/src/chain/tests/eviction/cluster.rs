@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyval_messages::batch::MemoryMessage;
 use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;
-use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState};
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_types::{Eviction, Incarnation, Instant, NodeId, Now, RangeId, Term};
@@ -15,9 +15,9 @@ use crate::Machine;
 use crate::chain::Limits;
 use crate::chain::tests::{A, B, C, PARK, TestMesh, request, unthrottled};
 use crate::store::{Config, Effect, Input, Store};
-use keyval_control::dictionary::Dictionary;
-use keyval_control::election::Published;
-use keyval_control::heartbeat::{Adoption, Lease, Leases};
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::Published;
+use keyval_dictionary::{Adoption, Lease, Leases};
 
 pub const NODES: [NodeId; 3] = [A, B, C];
 pub const SHARDED: usize = 16;

@@ -11,7 +11,7 @@ use keyval_types::{Database, Eviction};
 
 use super::{A, B};
 use cluster::{Cluster, NODES, SHARDED};
-use keyval_control::memory_rules::{MemoryRule, MemoryRules, Scope, ScopeUsage};
+use keyval_dictionary::memory_rules::{MemoryRule, MemoryRules, Scope, ScopeUsage};
 
 const MAX: usize = 256 << 10;
 

@@ -1,7 +1,5 @@
 //! Commands that use several ranges of a shard. In a command, `@3` stands for a key of range 3.
 
-use std::sync::atomic::AtomicBool;
-
 use keyval_engine::commands::ReplyWriter;
 use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, RangeStep, exec_request};
 use keyval_engine::commands::transaction::{WatchToken, watch_request};
@@ -14,7 +12,6 @@ use keyval_types::{Database, KeyspaceEvents, RangeId};
 use keyval_wire::codec;
 
 use super::*;
-use crate::chain::tests::announcements::Nobody;
 use crate::direct::{Client, ClientOptions, Execution, Lookahead};
 
 pub(in crate::chain::tests) fn key_in(range: u16) -> String {
@@ -51,7 +48,7 @@ impl TestMesh {
     }
 
     /// Runs a command on the fast path of A, for a client of the client port. Returns its ticket too.
-    fn call_on_shard(&mut self, line: &str, id: Option<&WriteId>) -> (Option<Execution>, u64) {
+    fn call_on_shard(&mut self, line: &str) -> (Option<Execution>, u64) {
         let ticket = self.tickets;
         self.tickets += 1;
         let mut input = bytes::BytesMut::new();
@@ -63,14 +60,11 @@ impl TestMesh {
         let protocol = keyval_resp::Protocol::Resp2;
         let options = ClientOptions { protocol, database: Database::ZERO, forwards: true, replica_reads: false };
         lookahead.push(&input, store, options);
-        let client = Client { replica_reads: false, ticket, place: 0, id };
-        let execution = lookahead.commands().find_map(|command| command.direct()).map(|call| {
-            let execution = call.execute(store, now, client, &mut ReplyWriter::building());
-            if let Some(id) = id {
-                store.leave_reply_to_tail(now, call.range(), id);
-            }
-            execution
-        });
+        let client = Client { replica_reads: false, ticket, place: 0, id: None };
+        let execution = lookahead
+            .commands()
+            .find_map(|command| command.direct())
+            .map(|call| call.execute(store, now, client, &mut ReplyWriter::building()));
         self.step(A, Input::Timer);
         (execution, ticket)
     }
@@ -139,7 +133,7 @@ fn a_key_of_another_shard_makes_a_command_escape_without_an_effect() {
         let ticket = mesh.submit_in(A, for_shard(line));
         assert_eq!(mesh.outcome(ticket), ESCAPED, "{line}");
     }
-    assert_eq!(mesh.call_on_shard("MSET @0 a @5 c", None).0, None, "the fast path does not take it");
+    assert_eq!(mesh.call_on_shard("MSET @0 a @5 c").0, None, "the fast path does not take it");
     assert_eq!((mesh.digests(A), mesh.inspect(A).applied), before);
 }
 
@@ -207,26 +201,6 @@ fn the_notifications_for_a_key_keep_their_order_whichever_range_holds_them() {
 }
 
 #[test]
-fn the_tail_answers_a_write_to_several_ranges_unless_it_invalidates_keys() {
-    for has_trackers in [false, true] {
-        let mut mesh = shard_mesh();
-        mesh.nodes.get_mut(&A).unwrap().store.set_listeners(Arc::new(Nobody), Arc::new(AtomicBool::new(has_trackers)));
-        mesh.run_on_shard("SET @4 c");
-        mesh.run_on_shard("SET @3 b");
-        let version = mesh.dictionary.version;
-        let sender = mesh.sessions_of(B);
-        let id = WriteId { sender, number: mesh.tickets, low_water: 0, version, attempt: Attempt::First };
-        // The first key is absent, so the command changes nothing in its home.
-        let (execution, ticket) = mesh.call_on_shard("DEL @0 @3 @4", Some(&id));
-        assert_eq!(execution, Some(Execution::Waiting));
-        mesh.deliver_one(A, B, false);
-        assert_eq!(mesh.outcome(ticket).is_some(), !has_trackers);
-        mesh.deliver();
-        assert_eq!(mesh.outcome(ticket), Some(&Outcome::Replied(Reply::Integer(2))));
-    }
-}
-
-#[test]
 fn a_long_script_borrows_the_ranges_that_it_uses_and_then_all() {
     let mut mesh = shard_mesh();
     mesh.nodes.get_mut(&A).unwrap().store.allow_script_jobs(|| Duration::ZERO);
@@ -260,7 +234,7 @@ fn a_command_that_waits_for_a_long_script_does_not_hold_up_the_range_that_it_was
     let waiting = send(&mut mesh, 0, 2, "MSET @0 a @3 b");
     let other = send(&mut mesh, 0, 3, "SET @0 c");
     assert!(mesh.ok(other) && mesh.outcome(waiting).is_none());
-    assert_eq!(mesh.call_on_shard("GET @0", None).0, Some(Execution::Replied));
+    assert_eq!(mesh.call_on_shard("GET @0").0, Some(Execution::Replied));
     assert!(mesh.run_job() && mesh.ok(waiting));
 }
 
@@ -364,7 +338,7 @@ fn the_replies_to_a_clone_and_to_a_direct_pop_wait_for_the_replica() {
     mesh.run_on_shard("RPUSH @4 job");
     let popped = texts(&[&key_in(4), "job"]);
     for (line, reply) in [("COPY @0 @3", Reply::Integer(1)), ("RENAME @3 @0", Reply::ok()), ("BRPOP @4 0", popped)] {
-        let (execution, ticket) = mesh.call_on_shard(line, None);
+        let (execution, ticket) = mesh.call_on_shard(line);
         assert_eq!(execution, Some(Execution::Waiting), "{line}");
         mesh.advance(10);
         // The acknowledgement of a clone's records is not enough, because its key is another write.
@@ -382,18 +356,18 @@ fn the_replies_to_a_clone_and_to_a_direct_pop_wait_for_the_replica() {
 
 #[test]
 fn a_count_or_a_short_scan_runs_directly_only_on_a_whole_and_clean_database() {
-    assert_eq!(shard_mesh().call_on_shard("DBSIZE", None).0, None);
+    assert_eq!(shard_mesh().call_on_shard("DBSIZE").0, None);
     let mut mesh = founder(Archiving::Off);
     let all: Vec<RangeId> = (0..16).map(RangeId).collect();
     mesh.regroup(&all, &[&all]);
     mesh.add_replica(B);
     for line in ["DBSIZE", "SCAN 0"] {
-        assert_eq!(mesh.call_on_shard(line, None).0, Some(Execution::Replied), "{line}");
+        assert_eq!(mesh.call_on_shard(line).0, Some(Execution::Replied), "{line}");
     }
     for line in ["FLUSHDB", "SCAN 0 COUNT 5000", "SCAN 9000000000000000"] {
-        assert_eq!(mesh.call_on_shard(line, None).0, None, "{line}");
+        assert_eq!(mesh.call_on_shard(line).0, None, "{line}");
     }
     mesh.submit_in(A, for_shard("SET @9 v"));
-    assert_eq!(mesh.call_on_shard("DBSIZE", None).0, None);
+    assert_eq!(mesh.call_on_shard("DBSIZE").0, None);
     assert_eq!(mesh.run_request(RangeRequest { following: 15, ..request("DBSIZE") }), Reply::Integer(4));
 }
