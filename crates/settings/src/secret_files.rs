@@ -12,9 +12,8 @@ pub(super) fn read(settings: &mut Settings) -> Result<(), SettingsError> {
     fill("mesh.secret", &mut mesh.secret, mesh.secret_file.as_deref(), read_secret)?;
     fill("archive.url", &mut archive.url, archive.url_file.as_deref(), read_secret)?;
     archive.url.0 = archive.url.0.trim().to_owned();
-    let (next, previous) = (settings.mesh.next_secret_file.as_deref(), settings.mesh.previous_secret_file.as_deref());
-    fill("mesh.next_secret", &mut settings.mesh.next_secret, next, read_optional_secret)?;
-    fill("mesh.previous_secret", &mut settings.mesh.previous_secret, previous, read_optional_secret)
+    fill("mesh.next_secret", &mut mesh.next_secret, mesh.next_secret_file.as_deref(), read_optional_secret)?;
+    fill("mesh.previous_secret", &mut mesh.previous_secret, mesh.previous_secret_file.as_deref(), read_optional_secret)
 }
 
 fn fill(

@@ -149,7 +149,8 @@ fn unused_password(node: &Node) -> Option<Problem> {
 fn expiry(tls: &Tls, now: SystemTime) -> Option<Problem> {
     let config = tls.config();
     let lifetime = config.valid_until.duration_since(config.valid_from).unwrap_or_default();
-    let (date, doing) = (format_time(config.valid_until), "replace tls.cert and tls.key; no restart is needed");
+    let date = format_time(config.valid_until);
+    let doing = "replace tls.cert and tls.key; no restart is needed";
     match config.valid_until.duration_since(now) {
         Ok(left) if left > EXPIRY_WARNING.min(lifetime / 5) => None,
         Ok(_) => Some(note("tls-expiring", format!("this node's certificate expires at {date}"), doing)),

@@ -96,12 +96,9 @@ impl Forecaster {
         }
     }
 
-    /// The room that the drones have for the repairs of this pass.
+    /// The room that the drones have for the copies of this pass.
     pub fn room(&self, now: Instant, dictionary: &Dictionary) -> Room {
-        let may_need_copies = dictionary.under_replicated_count() > 0 || dictionary.has_stopping_nodes();
-        let Some(reports) = self.reports.filter(|_| may_need_copies) else {
-            return Room::default();
-        };
+        let Some(reports) = self.reports else { return Room::default() };
         let is_limited = reports.has_memory_limit
             || dictionary.config.max_memory.is_some_and(|limit| limit > 0)
             || self.memory.has_limit();
@@ -109,9 +106,11 @@ impl Forecaster {
         if is_limited { self.memory.room(dictionary, are_reports_due) } else { Room::default() }
     }
 
-    /// Reports the forecast if it has changed. `full` has the drones for whose memory repairs wait.
+    /// Reports the forecast if it has changed. `full` has the drones for whose memory copies wait.
     pub fn publish(&mut self, dictionary: &Dictionary, full: impl Iterator<Item = NodeId>, effects: &mut Vec<Effect>) {
-        let names: Vec<String> = full.map(|node| dictionary.name_of(node)).collect();
+        // A rebalance that waits leaves no copy missing.
+        let may_need_copies = dictionary.under_replicated_count() > 0 || dictionary.has_stopping_nodes();
+        let names: Vec<String> = full.filter(|_| may_need_copies).map(|node| dictionary.name_of(node)).collect();
         let mut forecast = Forecast {
             repair_waits: (!names.is_empty())
                 .then(|| format!("the missing copies do not fit the memory.max of {}", names.join(", "))),

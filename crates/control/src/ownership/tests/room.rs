@@ -1,4 +1,4 @@
-//! A repair overfills no drone, and waits for nothing that fits.
+//! A repair or a rebalance overfills no drone, and waits for nothing that fits.
 
 use std::time::Duration;
 
@@ -103,6 +103,21 @@ fn a_repair_goes_on_when_keys_are_deleted_and_not_when_reports_cease() {
     case.bytes = |_| RANGE_BYTES / 2;
     case.run(3);
     assert_eq!(case.short_of_copies(), 0);
+}
+
+#[test]
+fn a_rebalance_fills_a_drone_only_as_far_as_it_has_room() {
+    let mut case = Case::new(Spread::Always, 3, 79);
+    case.mesh.order(1, Order::Weigh { node: NodeId(3), weight: Some(200) });
+    case.run(100);
+    let percents = [1, 2, 3].map(|id| case.percent_on(id));
+    assert!(percents.iter().all(|percent| *percent <= 95), "{percents:?}");
+    assert_eq!((case.short_of_copies(), &case.mesh.forecast.repair_waits), (0, &None));
+
+    let held = case.mesh.held(3);
+    case.bytes = |_| RANGE_BYTES / 2;
+    case.run(100);
+    assert!(case.mesh.held(3) > held);
 }
 
 #[test]
