@@ -19,6 +19,15 @@ use keyval_dictionary::Published;
 /// just failed does not do so for all others at the same moment.
 const PATIENCE_TIMEOUTS: u32 = 2;
 
+/// What speaks against a node as the commander, worst first.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Drawbacks {
+    /// The links that are reported as unusable. The doubts about a node that often stalls come and go, and would hide these.
+    unusable_links: usize,
+    doubted_links: usize,
+    is_slow: bool,
+}
+
 /// Watches whether another voter would be the better commander.
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
@@ -85,15 +94,20 @@ impl Leadership {
     fn better_voter(&self, me: NodeId, published: &Published, liveness: &Liveness) -> Option<NodeId> {
         let dictionary = &published.dictionary;
         let drawbacks = |node: NodeId| {
-            let others = dictionary.roster.keys().filter(|other| **other != node && !self.absent.contains_key(other));
-            (others.filter(|other| liveness.is_doubted(node, **other)).count(), liveness.is_slow(node))
+            let others = || dictionary.roster.keys().copied().filter(move |other| *other != node);
+            let is_doubted = |other: &NodeId| !self.absent.contains_key(other) && liveness.is_doubted(node, *other);
+            Drawbacks {
+                unusable_links: others().filter(|other| liveness.links().is_unusable(node, *other)).count(),
+                doubted_links: others().filter(is_doubted).count(),
+                is_slow: liveness.is_slow(node),
+            }
         };
         let mut own = drawbacks(me);
         // If every majority needs this node, commits wait for its disk whoever commands, and so does the election.
         if !has_majority_without(me, published, liveness) {
-            own.1 = liveness.links().is_slow(me);
+            own.is_slow = liveness.links().is_slow(me);
         }
-        if own == (0, false) {
+        if own == Drawbacks::default() {
             return None;
         }
         let Membership { voters, learners, .. } = &published.seats;
