@@ -166,7 +166,7 @@ fn an_mset_of_ten_keys_makes_at_most_120_allocations() {
     assert!(allocations("MSET", 10, &Reply::ok()) <= 120.0);
 }
 
-/// Before its reply, a transaction of `n` rounds sends each shard `n` requests. One more follows the reply.
+/// Before its reply, a transaction of `n` rounds sends each shard `n` requests. A probe for durability and the apply follow the reply.
 #[test]
 fn a_write_that_needs_no_other_shards_data_takes_one_round_and_two_writes_in_each_shard() {
     on_settled_mesh(MESH, async |world| {
@@ -193,8 +193,8 @@ fn a_write_that_needs_no_other_shards_data_takes_one_round_and_two_writes_in_eac
             let requests = total(world, |stats| &stats.transaction_requests).await - requests;
             let writes = total(world, |stats| &stats.transaction_writes).await - writes;
             // The last decisions find no further write to their shards, and are deleted by one of their own.
-            let expected = shards * (2 * commands + 1);
-            assert_eq!((requests, writes), (expected, expected), "{count} keys in {shards} shards");
+            let expected = (shards * (3 * commands + 1), shards * (2 * commands + 1));
+            assert_eq!((requests, writes), expected, "{count} keys in {shards} shards");
         }
     });
 }

@@ -14,6 +14,7 @@ use keyval_messages::ownership::Member;
 use keyval_os::output::{complain, say, table};
 use keyval_storage::archive::{Archive, Embedded};
 use keyval_storage::journal::{self, JournalContents};
+use keyval_storage::ring::Rings;
 use keyval_tools::backup::{ExportFormat, ExportOptions, ExportWriter};
 use keyval_types::{Instant, RangeId};
 use serde::Serialize;
@@ -98,7 +99,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Exports each range as of its last archived write. Unreadable ranges are reported, and the others are still exported.
+/// Exports each range as of its last write in the archive or the rings. Unreadable ranges are reported, and the others are still exported.
 fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let directory = arguments.directory.join(ARCHIVE_DIR);
     if !Embedded::exists_in(&directory) {
@@ -112,9 +113,13 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let mut output = std::io::stdout().lock();
     let mut outlet = ExportWriter::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let mut missing = 0;
-    let read = |range| reader::Builder::default().build(range, Instant::default(), |each| archive.read(range, each));
+    let rings = Rings::open(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let replay = reader::replay(&archive, &rings)?;
+    let read = |range| {
+        reader::Builder::default().build(range, Instant::default(), |each| reader::read(&archive, &replay, range, each))
+    };
     let read_whole = |range| read(range).ok().and_then(|(copy, keyspace)| copy.whole.then_some(keyspace));
-    let ranges: Vec<RangeId> = archive.ranges().map_err(|error| error.to_string())?.into_keys().collect();
+    let ranges: Vec<RangeId> = replay.copies.keys().copied().collect();
     let mut foreign = intents::ForeignShares::default();
     for range in ranges.iter().copied() {
         foreign.add(range, &read_whole(range).unwrap_or_default());

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::ConfigChange;
 use crate::scripts::ScriptChange;
-use keyval_types::{Incarnation, NodeId, Version};
+use keyval_types::{Incarnation, NodeId, RangeId, Version};
 
 /// An administrative order. Each is acknowledged and idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,4 +100,6 @@ pub enum Order {
     /// Commits a change of the ACL users, or with None changes nothing. The reply is the revision number of the users. Needs
     /// feature level 6.
     Users(Option<keyval_acl::UserChange>),
+    /// Lets these damaged ranges be served, without their keys.
+    AcceptLoss(Vec<RangeId>),
 }

@@ -367,6 +367,21 @@ impl Chain {
     }
 }
 
+/// What a node knows of its copies of shards that it has served before its restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyHealth {
+    /// The shards of which the node has kept every write that it has acknowledged, because its host has not lost power since.
+    pub intact: Vec<RangeId>,
+    /// The ranges that are damaged in its archive, and that no other replica could supply.
+    pub damaged: Vec<RangeId>,
+}
+
+impl CopyHealth {
+    fn is_empty(&self) -> bool {
+        self.intact.is_empty() && self.damaged.is_empty()
+    }
+}
+
 /// Why a chain or the roster changed. It is stored with the change, and shown by `explain`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
@@ -406,6 +421,9 @@ pub enum Cause {
         from: Option<NodeId>,
         /// The lost nodes.
         lost: Vec<NodeId>,
+        /// The ranges that were damaged in every archive. They are not served until the operator accepts the loss. Needs feature level 14.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        damaged: Vec<RangeId>,
     },
     /// A draining node has handed off all its ranges.
     Drained(NodeId),
@@ -415,6 +433,12 @@ pub enum Cause {
         from: NodeId,
         /// The nodes that last served the range.
         lost: Vec<NodeId>,
+        /// The ranges that were damaged in every archive. They are not served until the operator accepts the loss. Needs feature level 14.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        damaged: Vec<RangeId>,
+        /// Whether the copy is known to have every acknowledged write (guard D6). Needs feature level 14.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_intact: bool,
     },
     /// The range was created for a pinned database, which keeps all its keys in one range.
     Created,
@@ -647,6 +671,9 @@ pub enum OwnershipMessage {
         id: u64,
         /// For each range, the last write of the sender's copy. None if it has no complete copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
+        /// What else the sender knows of these copies.
+        #[serde(default, skip_serializing_if = "CopyHealth::is_empty")]
+        health: CopyHealth,
     },
     /// To a head, for `MESH VERIFY`: has each replica report a digest of its keys from `from` on. The head chooses where the
     /// interval ends.

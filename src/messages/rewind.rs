@@ -23,11 +23,15 @@ pub struct RewindFrame {
 impl RewindFrame {
     /// The connection for this frame. A patch shares that of the writes that follow it.
     pub fn lane(&self) -> Lane {
-        if matches!(self.message, RewindMessage::Patch(_)) { Lane::Bulk } else { Lane::Data }
+        if matches!(self.message, RewindMessage::Patch(_) | RewindMessage::RangePart(_)) {
+            Lane::Bulk
+        } else {
+            Lane::Data
+        }
     }
 }
 
-/// The steps of a rewind in their order, and the refusal of a full copy.
+/// The steps of a rewind in their order, the refusal of a full copy, and the exchange of damaged ranges.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RewindMessage {
     /// To the joiner: the last stamp of each epoch in the source's backlog, in ascending order.
@@ -39,6 +43,31 @@ pub enum RewindMessage {
     /// To a replica that sends a full copy: the joiner takes its copy from another one, and wants no
     /// transfer up to this number. Feature level 13.
     Declined(u32),
+    /// To a replica of a shard that has lost its memory: asks for the next records of a range that is damaged in the sender's
+    /// archive (guard D5). Feature level 14.
+    ReadRange {
+        /// The damaged range.
+        range: RangeId,
+        /// The last record that the sender has, and whether it is an element of a collection.
+        after: Option<(Bytes, bool)>,
+    },
+    /// The reply to `ReadRange`.
+    RangePart(Box<RangePart>),
+}
+
+/// Consecutive records of a range.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RangePart {
+    /// The range of the request.
+    pub range: RangeId,
+    /// The position of the request.
+    pub after: Option<(Bytes, bool)>,
+    /// The stamp of the sender's copy. None if it has no copy of the range.
+    pub stamp: Option<Stamp>,
+    /// A put for each record.
+    pub records: Vec<Change>,
+    /// The position for the next request. None after the last record.
+    pub next: Option<(Bytes, bool)>,
 }
 
 /// What a joiner has changed since its log parted from that of its source.

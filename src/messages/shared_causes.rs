@@ -22,7 +22,9 @@ const MAX_CAUSE_BYTES: usize = 1024;
 fn heap_bytes(cause: &Cause) -> usize {
     match cause {
         Cause::Lost { evidence, .. } => evidence.len(),
-        Cause::BegunAnew { lost, .. } | Cause::Recalled { lost, .. } => size_of_val(&lost[..]),
+        Cause::BegunAnew { lost, damaged, .. } | Cause::Recalled { lost, damaged, .. } => {
+            size_of_val(&lost[..]) + size_of_val(&damaged[..])
+        }
         _ => 0,
     }
 }

@@ -121,6 +121,8 @@ fn every_command_is_in_a_script_or_a_differential_template() {
             || spec.name == "mesh|indexes"
             // tests/cluster/operations sends these.
             || matches!(spec.name, "mesh|log" | "mesh|flushed" | "mesh|mirror" | "mesh|webhook")
+            // tests/cluster/persistence/damage.rs sends this.
+            || spec.name == "mesh|acceptloss"
             // tests/cluster/observing/usage.rs sends these.
             || matches!(spec.name, "mesh|prefixes" | "mesh|load")
             // tests/differential/acl.rs and tests/cluster/security/users.rs send these.

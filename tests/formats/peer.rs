@@ -132,7 +132,7 @@ fn ownership_messages_keep_their_bytes() {
         Vouch { id, ranges: vec![(range, epoch)] },
         Vouched { id, ranges: vec![range] },
         Recollect { id, ranges: vec![(range, epoch)] },
-        Recollected { id, copies: vec![(range, Some(STAMP)), (range, None)] },
+        Recollected { id, copies: vec![(range, Some(STAMP)), (range, None)], health: Default::default() },
         Count { id, range, epoch, from: 55 },
         Counted { id, counted: ReplicaDigest { range, epoch, applied: STAMP, to: Some(66), contents } },
         CreateRange(range),
@@ -159,6 +159,7 @@ fn ownership_messages_keep_their_bytes() {
         Scripts(None),
         Config(Vec::new()),
         Users(None),
+        AcceptLoss(vec![range]),
     );
     let refused = case("OwnershipMessage::Ordered/refused", OwnershipMessage::Ordered { id, result: Err("no".into()) });
     let tasks = wrap(variants!(Task: Adopt(VERSION), Save, Compact), |task| OwnershipMessage::Task { id, task });

@@ -39,7 +39,7 @@ fn log_entries_keep_their_bytes() {
     let holders = [(A, ReplicaState::Serving), (B, ReplicaState::Loading)];
     let chains = vec![
         set_chain(1, 7, &holders, Cause::Placement),
-        set_chain(2, 8, &holders[..1], Cause::BegunAnew { from: None, lost: vec![C] }),
+        set_chain(2, 8, &holders[..1], Cause::BegunAnew { from: None, lost: vec![C], damaged: Vec::new() }),
         set_chain(3, 9, &holders, Cause::Placement),
     ];
     let commands = variants!(Command:
@@ -81,9 +81,9 @@ fn log_entries_keep_their_bytes() {
         HandedOver { from: A, to: B },
         CalledOff,
         Left(A),
-        BegunAnew { from: Some(A), lost: vec![B] },
+        BegunAnew { from: Some(A), lost: vec![B], damaged: Vec::new() },
         Drained(A),
-        Recalled { from: A, lost: vec![B] },
+        Recalled { from: A, lost: vec![B], damaged: Vec::new(), is_intact: false },
         Created,
     );
     Golden::open("log.txt")
@@ -123,7 +123,12 @@ pub fn dictionary() -> Dictionary {
         Command::SetChains(vec![set_chain(1, 3, &[(B, Serving)], lost)]),
         Command::Drain { node: A, drains: true },
         Command::Bury { node: A, incarnation: LIFE, cause: Cause::Expired(A) },
-        Command::SetChains(vec![set_chain(2, 1, &[(B, Serving)], Cause::BegunAnew { from: None, lost: vec![A] })]),
+        Command::SetChains(vec![set_chain(
+            2,
+            1,
+            &[(B, Serving)],
+            Cause::BegunAnew { from: None, lost: vec![A], damaged: Vec::new() },
+        )]),
         Command::Pause(Some(PAUSE)),
     ];
     commands.iter().for_each(|command| apply(&mut dictionary, command));
@@ -216,6 +221,28 @@ fn a_host_keeps_its_bytes_and_is_on_the_roster_only_from_its_level_on() {
     apply(&mut dictionary, &admit);
     assert_eq!(dictionary.roster[&B].node, node);
     Golden::open("hosts.txt").cbor(case("Command::Admit", admit)).cbor(case("Dictionary/host", dictionary)).finish();
+}
+
+#[test]
+fn the_verdict_of_a_recovery_and_its_damaged_ranges_keep_their_bytes() {
+    let range = RangeId(1);
+    let recalled = |damaged, is_intact| Cause::Recalled { from: A, lost: vec![A], damaged, is_intact };
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::RECOVERY_VERDICTS, MESH, settings(), candidate(A));
+    let incarnation = LIFE.next();
+    apply(&mut dictionary, &Command::Admit(NodeDescriptor { incarnation, ..candidate(A) }));
+    let holders = vec![Replica { node: A, incarnation, state: ReplicaState::Serving }];
+    let expected = dictionary.chain(range).epoch;
+    let recovery = SetChain { range, expected, holders, anew: true, cause: recalled(vec![range], false) };
+    apply(&mut dictionary, &Command::SetChains(vec![recovery]));
+    assert_eq!(dictionary.operations().damaged_ranges(), &[range].into());
+    let health = keyval_messages::ownership::CopyHealth { intact: vec![range], damaged: vec![RangeId(2)] };
+    Golden::open("recoveries.txt")
+        .cbor(case("Cause::Recalled/intact", recalled(Vec::new(), true)))
+        .cbor(case("Cause::BegunAnew/damaged", Cause::BegunAnew { from: None, lost: vec![A], damaged: vec![range] }))
+        .cbor(case("CopyHealth", health))
+        .cbor(case("Proposal::AcceptLoss", keyval_messages::node::Proposal::AcceptLoss(vec![range])))
+        .cbor(case("Dictionary/damaged", dictionary))
+        .finish();
 }
 
 #[test]

@@ -5,7 +5,7 @@ use keyval_dictionary::spread::Spread;
 use keyval_messages::chain::{ChainFrame, ChainMessage, Change, Write};
 use keyval_messages::node::{ControlMessage, NodeMessage, Proposal, Regroup, ShardMessage};
 use keyval_messages::request::{RangeRequest, RelayMessage};
-use keyval_messages::rewind::{ChangedRecords, Divergence, Patch, RewindFrame, RewindMessage};
+use keyval_messages::rewind::{ChangedRecords, Divergence, Patch, RangePart, RewindFrame, RewindMessage};
 use keyval_messages::watches::{WatchHandover, WatchedKey, WatchedKeys};
 use keyval_messages::writes::{Ending, Target};
 use keyval_types::{FeatureLevel, RangeId, ShardId};
@@ -32,7 +32,9 @@ fn rewinds_keep_their_bytes() {
     let divergence = Divergence { applied: STAMP, common: STAMP, ranges: changed };
     let ranges = vec![(RANGE, vec![Change::Delete(KEY)])];
     let patch = Patch { streaming: 2, applied: STAMP, common: STAMP, until: STAMP, stamps: vec![STAMP], ranges };
-    let messages = variants!(RewindMessage: History(vec![STAMP]), Divergence(Some(Box::new(divergence))), Patch(Box::new(patch)), Declined(2));
+    let records = vec![Change::Delete(KEY)];
+    let part = RangePart { range: RANGE, after: None, stamp: Some(STAMP), records, next: Some((KEY, false)) };
+    let messages = variants!(RewindMessage: History(vec![STAMP]), Divergence(Some(Box::new(divergence))), Patch(Box::new(patch)), Declined(2), ReadRange { range: RANGE, after: Some((KEY, true)) }, RangePart(Box::new(part)));
     let frames = wrap(messages, |message| {
         NodeMessage::Rewind(RewindFrame { shard: ShardId::starting_at(RANGE), epoch: EPOCH, message })
     });

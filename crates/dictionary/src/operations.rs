@@ -2,11 +2,11 @@
 //! the mirrors and of the continuous backup, the posts to the webhook, and what nodes report of
 //! their ports. It needs feature level 10.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_messages::node::report::{Deliveries, Follower, FollowerProgress, PlannedStop, Report};
 use keyval_messages::status::Problem;
-use keyval_types::{Incarnation, NodeId};
+use keyval_types::{Incarnation, NodeId, RangeId};
 use serde::{Deserialize, Serialize};
 
 use crate::backups::describe_span;
@@ -69,6 +69,9 @@ pub struct Operations {
     /// The last incarnation of each node that has announced the closing of its client ports.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     closings: BTreeMap<NodeId, Incarnation>,
+    /// The ranges that were damaged in every archive, and whose loss the operator has yet to accept.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) damaged_ranges: BTreeSet<RangeId>,
 }
 
 /// A follower in `MESH STATUS`.
@@ -88,6 +91,11 @@ pub struct FollowerStatus {
 }
 
 impl Operations {
+    /// The ranges that are not served, because they were damaged in every archive.
+    pub fn damaged_ranges(&self) -> &BTreeSet<RangeId> {
+        &self.damaged_ranges
+    }
+
     /// Whether `MESH CONFIGURE` stores this key here.
     pub fn has_setting(key: &str) -> bool {
         key == READ_ONLY || OVERRIDABLE.contains(&key)

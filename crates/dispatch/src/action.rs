@@ -8,6 +8,7 @@ use keyval_messages::config::ConfigChange;
 use keyval_types::NodeId;
 
 use crate::measurements::{LatencyEvent, LogKind};
+use crate::replica_wait::Wait;
 use crate::state::PauseMode;
 
 /// The outcome of a command that the session answers by itself.
@@ -46,6 +47,8 @@ pub enum Action {
     Unblock(u64, Interruption),
     /// Acts on the node or the mesh.
     Server(ServerAction),
+    /// Replaces the reply with one that waits for more replicas or syncs, if the command may block.
+    Wait(Wait),
 }
 
 /// Why a command ends without a result.

@@ -306,9 +306,7 @@ impl BlockingCommand {
         effects.push(Effect::Finish(match interruption {
             Interruption::Timeout if self.is_confirmed => Some(Reply::NullArray),
             Interruption::Timeout => self.refusal.take(),
-            Interruption::Error => {
-                self.error.take().or(Some(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")))
-            }
+            Interruption::Error => self.error.take().or(Some(unblocked())),
             Interruption::Close => None,
         }));
     }
@@ -347,4 +345,9 @@ impl BlockingCommand {
     fn request(&self, step: BlockingStep, write: bool) -> RangeRequest {
         RangeRequest { write, session: self.id.client, ..RangeRequest::blocking(self.to, self.id, step) }
     }
+}
+
+/// The reply to a command that `CLIENT UNBLOCK ... ERROR` has ended.
+pub fn unblocked() -> Reply {
+    Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 }

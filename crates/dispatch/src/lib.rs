@@ -42,6 +42,7 @@ mod own_slots;
 mod permissions;
 mod plan;
 pub mod pubsub;
+pub mod replica_wait;
 mod runs;
 mod scan_walk;
 pub mod scripting;

@@ -1,20 +1,20 @@
 //! `WAIT` and `WAITAOF`.
 //!
-//! A write is acknowledged only when every replica has it, and with `archive.mode = through` when every replica has synced it. So once
-//! the earlier commands of a connection are answered, nothing is left to wait for. These commands report the copies that the
-//! least replicated range has.
+//! A write is acknowledged only when every serving replica has it. So once the earlier commands of a connection are answered, `WAIT`
+//! only has to wait until the least replicated range has enough replicas. `WAITAOF` also has their archives synced, unless
+//! `archive.mode = through` has done that. The handlers reply with the present counts, which is all that a transaction or a script
+//! gets. If those are too low, they also ask the session to wait.
 
 use bytes::Bytes;
-use keyval_control::availability::Availability;
 use keyval_engine::commands::CommandError;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Chain, Replica};
 use keyval_resp as resp;
 
-use super::action::ran;
+use super::action::{Action, CommandOutcome};
 use super::errors;
+use super::replica_wait::{Counts, Goal, Wait};
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::view::{PortKind, View};
+use super::view::View;
 
 const WAIT: Spec = Spec {
     flags: Flags::BLOCKING,
@@ -30,76 +30,48 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "wait",
         arity: 3,
         since: "3.0.0",
-        summary: "Returns how many replicas besides the head have the connection's writes.",
-        work: Work::Connection(|_, view, args| ran(wait(view, args))),
+        summary: "Blocks until this many replicas besides the head have the connection's writes.",
+        work: Work::Connection(|_, view, args| run(view, wait(view, args))),
         ..WAIT
     },
     Spec {
         name: "waitaof",
         arity: 4,
         since: "7.2.0",
-        summary: "Returns whether the head has synced the connection's writes to its archive, and how many other replicas have.",
-        work: Work::Connection(|_, view, args| ran(waitaof(view, args))),
+        summary: "Blocks until the head and this many other replicas have synced the connection's writes to their archives.",
+        work: Work::Connection(|_, view, args| run(view, waitaof(view, args))),
         ..WAIT
     },
 ];
 
+fn run(view: &View, wait: Result<Wait, Reply>) -> CommandOutcome {
+    let wait = match wait {
+        Ok(wait) => wait,
+        Err(error) => return error.into(),
+    };
+    let counts = view.published.as_ref().map(|published| wait.count(published, |_| false)).unwrap_or_default();
+    let reply = wait.reply(counts);
+    CommandOutcome { action: (!wait.is_met(counts)).then_some(Action::Wait(wait)), ..reply.into() }
+}
+
 /// WAIT numreplicas timeout
-fn wait(view: &View, args: &[Bytes]) -> Result<Reply, Reply> {
-    resp::integer(&args[1]).ok_or_else(errors::not_an_integer)?;
-    check_timeout(view, &args[2])?;
-    Ok(Reply::Integer((fewest_copies(view, false) - 1).max(0)))
+fn wait(view: &View, args: &[Bytes]) -> Result<Wait, Reply> {
+    let replicas = resp::integer(&args[1]).ok_or_else(errors::not_an_integer)?;
+    Wait::new(view, Goal::Replicated, Counts { heads: 0, replicas }, &args[2])
 }
 
 /// WAITAOF numlocal numreplicas timeout
-fn waitaof(view: &View, args: &[Bytes]) -> Result<Reply, Reply> {
-    let local = resp::integer(&args[1]).ok_or_else(errors::not_an_integer)?;
-    if !(0..=1).contains(&local) {
+fn waitaof(view: &View, args: &[Bytes]) -> Result<Wait, Reply> {
+    let heads = resp::integer(&args[1]).ok_or_else(errors::not_an_integer)?;
+    if !(0..=1).contains(&heads) {
         return Err(Reply::error("ERR value is out of range, value must between 0 and 1"));
     }
     let replicas = resp::integer(&args[2]).filter(|count| *count >= 0).ok_or(CommandError::MustBePositive)?;
-    check_timeout(view, &args[3])?;
-    let copies = match view.me.settings.get("archive.mode").map(String::as_str) {
-        Some("through") => fewest_copies(view, true),
-        // A client that ignores the counts must not take the reply for a sync.
-        Some("behind") if local > 0 || replicas > 0 => {
-            return Err(Reply::error(
-                "ERR WAITAOF needs archive.mode = through; with behind, writes are synced within archive.window",
-            ));
-        }
-        _ if local > 0 => {
-            return Err(Reply::error("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
-        }
-        _ => 0,
-    };
-    Ok(Reply::Array(vec![Reply::Integer(copies.min(1)), Reply::Integer((copies - 1).max(0))]))
-}
-
-fn check_timeout(view: &View, text: &[u8]) -> Result<(), Reply> {
-    match resp::integer(text) {
-        None => Err(Reply::error("ERR timeout is not an integer or out of range")),
-        Some(..0) => Err(Reply::error("ERR timeout is negative")),
-        Some(ms) if ms.checked_add_unsigned(view.now.wall_ms).is_none() => {
-            Err(Reply::error("ERR timeout is out of range"))
-        }
-        Some(_) => Ok(()),
+    let mode = view.me.settings.get("archive.mode").map(String::as_str);
+    let goal = if mode == Some("through") { Goal::WrittenThrough } else { Goal::Synced };
+    let wait = Wait::new(view, goal, Counts { heads, replicas }, &args[3])?;
+    if heads > 0 && !matches!(mode, Some("through" | "behind")) {
+        return Err(Reply::error("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
-}
-
-/// The lowest number of reachable replicas among the ranges that the client's port covers. A cluster client takes the minimum over
-/// all nodes, so a node that heads no range reports on the whole mesh.
-fn fewest_copies(view: &View, needs_archive: bool) -> i64 {
-    let Some(published) = &view.published else { return 0 };
-    let (dictionary, availability) = (&published.dictionary, Availability::new(published, false));
-    let archives = |holder: &Replica| dictionary.member(holder.node).is_some_and(|member| member.node.archives);
-    let copies = |chain: &Chain| {
-        chain
-            .serving()
-            .filter(|holder| availability.is_reachable(holder) && (!needs_archive || archives(holder)))
-            .count()
-    };
-    let is_own =
-        |chain: &&Chain| view.door == PortKind::Cluster && chain.head().is_some_and(|head| head.node == view.me.node);
-    let chains = dictionary.chains.iter().map(|chain| &**chain);
-    chains.clone().filter(is_own).map(copies).min().or_else(|| chains.map(copies).min()).unwrap_or(0) as i64
+    Ok(wait)
 }

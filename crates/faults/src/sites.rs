@@ -41,6 +41,7 @@ sites! {
     WordForgotten "site: report forgotten" "the commander forgets that a member caught up, parked or vouched",
     OutcomeUnknown "site: outcome unknown" "the commander does not learn the outcome of its proposal",
     EarlySnapshot "site: early snapshot" "the log is compacted though it is short",
+    RingRefused "site: ring refused" "the disk refuses a frame of the ring",
 }
 
 /// How many sites there are.

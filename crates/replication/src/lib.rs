@@ -46,7 +46,7 @@
 //!
 //! # What travels with the log
 //!
-//! Every change also goes to the node's archive (`archive`), and some must be durable before they are acknowledged (`archive::moves`). The reply to a
+//! Every change also goes to the node's archive (`archive`), and survives a crash before it is acknowledged (`archive::ring`). The reply to a
 //! numbered write travels with that write, so that any later head can answer a resend without running it again (`replies`). Backups and
 //! mirrors read the backlog (`followers`). A marker that follows the writes down the chain compares the replicas (`replication::verify`).
 //!
@@ -63,7 +63,7 @@
 //! | `copy` | Whether the data is complete, and the old copy |
 //! | `downstream` | The successor, and the catch-up gate |
 //! | `upstream` | The predecessor |
-//! | `replies`, `followers`, `archive` | What travels with the log |
+//! | `replies`, `followers`, `archive`, `durability` | What travels with the log |
 //!
 //! The store is a [`Context`]. A log reads its [`Environment`], and shares its [`Resources`] with the store's other logs.
 //!
@@ -105,7 +105,7 @@ mod replication;
 mod replies;
 mod upstream;
 
-pub use archive::{ArchiveQueue, ArchivedUpTo, Archiving};
+pub use archive::{ArchiveQueue, ArchivedUpTo, Archiving, Replay};
 pub use authority::{Authority, HeldLeases, ReplicaReads};
 pub use context::{Context, Effect, Environment, Peer, Resources, TransferCounters};
 pub use copy::CopyState;
@@ -118,5 +118,5 @@ pub use log::{Log, command_bytes};
 pub use membership::{Membership, Tenure, is_listed_in, position_in};
 pub use mesh::MeshView;
 pub use range_map::RangeMap;
-pub use replication::{Progress, ReplicaSnapshot, Replication};
+pub use replication::{MAX_UNSYNCED_AGE, Progress, ReplicaSnapshot, Replication};
 pub use replies::{MAX_REPLY_LOG_BYTES, SharedReplies, Verdict, rejections};

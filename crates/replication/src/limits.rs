@@ -53,6 +53,8 @@ pub struct Limits {
     pub shared: bool,
     /// Bytes not yet durable in the archive, beyond which writes wait for it.
     pub unarchived_bytes: usize,
+    /// The size of the ring of a write-behind archive, a multiple of 4 KiB.
+    pub ring_bytes: usize,
 }
 
 impl Default for Limits {
@@ -80,6 +82,7 @@ impl Default for Limits {
             archiving: Archiving::Off,
             shared: false,
             unarchived_bytes: 64 << 20,
+            ring_bytes: 16 << 20,
         }
     }
 }

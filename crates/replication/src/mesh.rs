@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
-use keyval_types::{Database, NodeId, RangeId, Timing, Version};
+use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Timing, Version};
 
 /// What a store knows about the mesh. All of it comes from one dictionary, and has defaults until the first is adopted.
 #[derive(Clone, Debug)]
@@ -20,7 +20,9 @@ pub struct MeshView {
     mode: ReplicationMode,
     paused: Option<Pause>,
     groups_version: u64,
-    are_keys_moving: bool,
+    expects_replicas: bool,
+    damaged_ranges: BTreeSet<RangeId>,
+    feature_level: FeatureLevel,
     sharded_ranges: usize,
     backup_log_ms: Option<u64>,
 }
@@ -37,7 +39,9 @@ impl Default for MeshView {
             mode: ReplicationMode::Value,
             paused: None,
             groups_version: 0,
-            are_keys_moving: false,
+            expects_replicas: false,
+            damaged_ranges: BTreeSet::new(),
+            feature_level: FeatureLevel::HIGHEST,
             sharded_ranges: 0,
             backup_log_ms: None,
         }
@@ -58,7 +62,9 @@ impl MeshView {
             mode: dictionary.settings.mode,
             paused: dictionary.paused,
             groups_version: dictionary.groups().version(),
-            are_keys_moving: dictionary.groups().is_moving(),
+            expects_replicas: dictionary.settings.factor > 1 && dictionary.drones().count() > 1,
+            damaged_ranges: dictionary.operations().damaged_ranges().clone(),
+            feature_level: dictionary.feature_level(),
             sharded_ranges: dictionary.sharded_ranges(),
             backup_log_ms: followers.iter().find(|follower| follower.mirror.is_none()).map(|log| log.as_of_ms),
         }
@@ -112,10 +118,21 @@ impl MeshView {
         self.groups_version
     }
 
-    /// Whether keys are moving into or out of a key group.
+    /// Whether each shard should have several replicas, and the roster has the drones for that.
     #[inline]
-    pub(crate) fn are_keys_moving(&self) -> bool {
-        self.are_keys_moving
+    pub(crate) fn expects_replicas(&self) -> bool {
+        self.expects_replicas
+    }
+
+    /// The ranges that were recovered without their keys, and so are not served.
+    #[inline]
+    pub fn damaged_ranges(&self) -> &BTreeSet<RangeId> {
+        &self.damaged_ranges
+    }
+
+    /// The committed feature level.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.feature_level
     }
 
     /// Whether a range holds one whole (pinned) database or a key group.

@@ -27,6 +27,8 @@ const ARCHIVE_BYTES: usize = 8 * MIB;
 pub struct Buffers {
     /// Changes that are not durable yet, of all workers together.
     pub unarchived: usize,
+    /// The file that holds the unsynced writes of one worker. The kernel caches it, and can drop those pages.
+    pub ring: usize,
     /// Changes that one compaction of the embedded archive merges. Its page cache takes an eighth of this in addition.
     pub compaction: usize,
     /// Commands and writes that are queued for one peer.
@@ -39,6 +41,7 @@ impl Buffers {
         let max = if settings.memory.max == 0 { usize::MAX } else { settings.memory.max };
         Self {
             unarchived: (max / 16).max(WORKER_UNARCHIVED_BYTES * settings.workers()).min(64 * MIB),
+            ring: (max / 32 / MIB).clamp(4, 16) * MIB,
             compaction: (max / 16).clamp(4 * MIB, 64 * MIB),
             peer_queue: (max / 4).clamp(32 * MIB, 512 * MIB),
         }

@@ -65,7 +65,7 @@ impl Archive {
     pub fn sync(&mut self) -> Vec<(usize, u64)> {
         let count = std::mem::take(&mut self.syncing);
         let stable: Vec<PendingWrite> = self.pending.drain(..count).collect();
-        stable.into_iter().map(|waiting| self.apply(waiting)).collect()
+        stable.into_iter().map(|waiting| self.apply_write(waiting)).collect()
     }
 
     /// Simulates a crash: a random prefix of the pending writes survives, and so does part of the next write. Nothing survives if
@@ -79,7 +79,7 @@ impl Archive {
         let kept = if refuses { 0 } else { random.gen_range(0..=self.pending.len()) };
         let mut waiting = std::mem::take(&mut self.pending).into_iter();
         for whole in waiting.by_ref().take(kept) {
-            self.apply(whole);
+            self.apply(whole.records);
         }
         if let Some(mut torn) = waiting.next().filter(|_| tears && !refuses) {
             // Once a record of a range is lost, so are all later records of that range.
@@ -90,12 +90,18 @@ impl Archive {
                 }
                 !lost.contains(&record.range)
             });
-            self.apply(torn);
+            self.apply(torn.records);
         }
         self.syncing = 0;
     }
 
-    fn apply(&mut self, PendingWrite { worker, number, records, .. }: PendingWrite) -> (usize, u64) {
+    fn apply_write(&mut self, PendingWrite { worker, number, records, .. }: PendingWrite) -> (usize, u64) {
+        self.apply(records);
+        (worker, number)
+    }
+
+    /// Makes records durable at once.
+    pub(crate) fn apply(&mut self, records: Vec<Record>) {
         for Record { range, copy, changes } in records {
             let Some(archived) = copy else {
                 self.copies.remove(&range);
@@ -109,7 +115,6 @@ impl Archive {
             }
             changes.iter().filter(|change| *change != Change::Clear).for_each(|change| keyspace.apply(&change));
         }
-        (worker, number)
     }
 }
 

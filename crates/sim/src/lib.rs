@@ -17,6 +17,7 @@ pub mod disk;
 pub mod network;
 pub mod node;
 pub mod queue;
+mod ring;
 pub mod script;
 pub mod swarm;
 pub mod trace;

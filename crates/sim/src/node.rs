@@ -310,8 +310,8 @@ impl Node {
     }
 
     /// Tells the stores the metadata of the archived ranges.
-    pub(crate) fn describe_archive(&mut self, copies: &BTreeMap<RangeId, ArchivedCopy>) {
-        self.stores.iter_mut().for_each(|store| store.describe_archive(copies.clone()));
+    pub(crate) fn describe_archive(&mut self, copies: &BTreeMap<RangeId, ArchivedCopy>, intact_since: Incarnation) {
+        self.stores.iter_mut().for_each(|store| store.describe_archive(copies.clone(), intact_since));
     }
 
     /// Enters a mesh, and starts Raft from the state on the disk.
@@ -595,16 +595,24 @@ impl Node {
                 if let store::Input::Adopt(adoption) = &input {
                     self.adopted = Some(adoption.clone());
                 }
+                if let store::Input::Batch { requests, .. } = &input {
+                    out.extend(
+                        routes::of_coordinators(requests).map(|request| Output::Coordinating(Box::new(request))),
+                    );
+                }
                 let mut effects = std::mem::take(&mut self.buffers.store);
                 if let Some(upkeep) = self.upkeep.get_mut(worker) {
                     upkeep.before_step(&mut self.stores[worker], now);
                 }
-                self.step_store(worker, input, now, &mut effects);
+                self.step_store(worker, input, now, &mut effects, out);
                 if let Some(upkeep) = self.upkeep.get(worker) {
                     upkeep.after_step(&self.stores[worker]);
                 }
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;
+                if self.stores[worker].has_ring_writes() && self.write_ring(worker, now, out) {
+                    self.post(NodeInput::Store(worker, store::Input::Timer));
+                }
                 self.route_memory_messages(worker, out);
                 while let Some((to, handoff)) = self.stores[worker].take_handoff() {
                     self.post(NodeInput::Store(to, store::Input::Handoff(Box::new(handoff))));
@@ -616,8 +624,18 @@ impl Node {
     }
 
     /// Frames that have queued up for a store share one step, like those of one read in production.
-    fn step_store(&mut self, worker: usize, input: store::Input, now: Now, effects: &mut Vec<store::Effect>) {
+    fn step_store(
+        &mut self,
+        worker: usize,
+        input: store::Input,
+        now: Now,
+        effects: &mut Vec<store::Effect>,
+        out: &mut Vec<Output>,
+    ) {
         let store::Input::Peer { from, incarnation, frame } = input else {
+            if self.stores[worker].awaits_ring() {
+                self.write_ring(worker, now, out);
+            }
             return self.stores[worker].step(now, input, effects);
         };
         self.stores[worker].take_frame(now, (from, incarnation), frame, effects);
@@ -626,8 +644,17 @@ impl Node {
             Some(Delivery::Machine(NodeInput::Store(next, store::Input::Peer { .. }))) if *next == worker
         );
         if !has_more {
-            self.stores[worker].step(now, store::Input::Timer, effects);
+            self.step_store(worker, store::Input::Timer, now, effects, out);
         }
+    }
+
+    /// Returns whether the store needs a step.
+    fn write_ring(&mut self, worker: usize, now: Now, out: &mut Vec<Output>) -> bool {
+        self.stores[worker].write_ring(now, crate::ring::SALT, |offset, frame| {
+            let is_written = !sites::fires(sites::Site::RingRefused);
+            out.extend(is_written.then(|| Output::Ring(worker, offset, frame.to_vec())));
+            is_written
+        })
     }
 
     /// Gives an input to the router that it is for, or to all. A router's ids carry its worker's index, as on the wire.

@@ -133,7 +133,7 @@ pub fn inspect(directory: &Path) -> Outcome<JournalContents> {
     let open = || Database::builder().create_with_backend(copy).map_err(|error| open_error(&path, error));
     let store = doubting(&path, open)?;
     let placeholder = Identity { node: NodeId(0), incarnation: Incarnation(0) };
-    let journal = Journal { path: path.clone(), store, identity: placeholder, mesh: None };
+    let journal = Journal { path: path.clone(), store, identity: placeholder, previous_incarnation: None, mesh: None };
     journal.check_format()?;
     let missing = || journal.damaged("the node's id is missing");
     let identity = Identity {
@@ -172,6 +172,7 @@ pub struct Journal {
     path: PathBuf,
     store: Database,
     identity: Identity,
+    previous_incarnation: Option<Incarnation>,
     mesh: Option<MeshId>,
 }
 
@@ -231,7 +232,7 @@ impl Journal {
 
     fn begin(path: PathBuf, store: Database, new: NodeId, wall_ms: u64) -> Outcome<Self> {
         let placeholder = Identity { node: NodeId(0), incarnation: Incarnation(0) };
-        let mut journal = Self { path, store, identity: placeholder, mesh: None };
+        let mut journal = Self { path, store, identity: placeholder, previous_incarnation: None, mesh: None };
         journal.start_incarnation(new, wall_ms)?;
         Ok(journal)
     }
@@ -239,6 +240,11 @@ impl Journal {
     /// This node's id and current incarnation.
     pub fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// The incarnation before the current one. None at the node's first start.
+    pub fn previous_incarnation(&self) -> Option<Incarnation> {
+        self.previous_incarnation
     }
 
     /// The mesh that this node belongs to, once it has founded or joined one.
@@ -310,6 +316,7 @@ impl Journal {
             transaction.open_table(LOG).map(|_| ()).map_err(redb::Error::from)
         })?;
         self.identity = Identity { node, incarnation };
+        self.previous_incarnation = last;
         Ok(())
     }
 

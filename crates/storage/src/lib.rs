@@ -1,4 +1,4 @@
-//! What a node keeps on disk: its ranges in the [`archive`], and its identity and Raft state in the [`journal`].
+//! What a node keeps on disk: its ranges in the [`archive`], their latest writes in each [`ring`], and its identity and Raft state in the [`journal`].
 //!
 //! Every call blocks. The actors make them from threads of their own.
 
@@ -8,3 +8,4 @@ pub mod corruption;
 pub mod disk;
 pub mod journal;
 mod preallocated;
+pub mod ring;

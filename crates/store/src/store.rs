@@ -7,8 +7,8 @@
 //! value at that instant, and leases that are valid at `now` cover it however long the reply takes (guard G11 in docs/internals/protocol.md).
 //!
 //! `direct` executes commands between steps, and `frames` takes replication frames there. `prefetch` warms the CPU cache, `eviction` frees
-//! memory, `recovery` loads the archive, and `pending_joins` finds out whether that is worth it. `search` runs queries, and `shards` follows
-//! splits and merges.
+//! memory, `recovery` loads the archive, `pending_joins` finds out whether that is worth it, and `salvage` replaces what is damaged. `ring`
+//! hands writes to the kernel, `search` runs queries, and `shards` follows splits and merges.
 
 pub mod compression;
 mod config;
@@ -23,6 +23,8 @@ mod pending_joins;
 mod prefetch;
 mod recovery;
 mod replicas;
+mod ring;
+mod salvage;
 mod scripts;
 pub(crate) mod search;
 mod shards;
@@ -32,7 +34,7 @@ pub mod upkeep;
 #[cfg(test)]
 mod blocked_clients_tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::Machine;
@@ -49,13 +51,16 @@ use keyval_messages::changes::Changes;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
 use keyval_messages::request::{NotApplied, RangeOperation, RangeRequest};
+use keyval_messages::rewind::{RewindFrame, RewindMessage};
+pub use keyval_replication::Replay;
 use keyval_replication::{Replication, earliest};
-use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, ShardId, Stamp, Version};
+use keyval_types::{Epoch, Incarnation, Instant, NodeId, Now, RangeId, ShardId, Stamp, Version};
 use pending_joins::PendingJoins;
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
 pub use recovery::Lookup;
 use recovery::{PendingLoads, SharedLookup};
 use replicas::Replicas;
+use salvage::Salvage;
 use search::Searches;
 use shards::Custody;
 pub use shards::Handoff;
@@ -98,6 +103,12 @@ pub struct Store {
     pending_joins: PendingJoins,
     /// The lookups in a shared archive, for shards that have lost all their replicas.
     shared_lookups: BTreeMap<ShardId, SharedLookup>,
+    /// The ranges that could not be loaded, and that the archive still has.
+    damaged: BTreeSet<RangeId>,
+    /// The searches for such ranges on other nodes.
+    salvages: BTreeMap<ShardId, Salvage>,
+    /// The node has every write that this incarnation and the later ones have acknowledged.
+    intact_since: Incarnation,
     /// Buffers for the next batch of archive records.
     archive_buffers: Pool,
     /// Inputs that wait for a long script to return the keyspace that it has borrowed.
@@ -130,9 +141,9 @@ impl Machine for Store {
                 let shard = handover.shard;
                 self.with(now, shard, effects, |replica, ctx| replica.on_watches((from, incarnation), handover, ctx));
             }
-            Input::Rewind { from, incarnation, frame } => self.with(now, frame.shard, effects, |replica, ctx| {
-                replica.replication.on_rewind_frame(&mut replica.executor, (from, incarnation), frame, ctx);
-            }),
+            Input::Rewind { from, incarnation, frame } => {
+                self.on_rewind_frame(now, (from, incarnation), frame, effects)
+            }
             Input::LinkUp(node) => self.at_neighbours(now, node, effects, ShardReplica::link_up),
             Input::LinkDown(node) => {
                 self.at_neighbours(now, node, effects, ShardReplica::link_down);
@@ -237,6 +248,9 @@ impl Store {
             pending_loads: PendingLoads::default(),
             pending_joins: PendingJoins::default(),
             shared_lookups: BTreeMap::new(),
+            damaged: BTreeSet::new(),
+            salvages: BTreeMap::new(),
+            intact_since: config.incarnation,
             archive_buffers: Pool::new(ARCHIVE_BUFFER_BYTES),
             deferred: Vec::new(),
             searches: Searches::default(),
@@ -499,6 +513,23 @@ impl Store {
         }
     }
 
+    fn on_rewind_frame(
+        &mut self,
+        now: Now,
+        sender: (NodeId, Incarnation),
+        frame: RewindFrame,
+        effects: &mut Vec<Effect>,
+    ) {
+        let chain = (frame.shard, frame.epoch);
+        match frame.message {
+            RewindMessage::ReadRange { range, after } => self.on_read_range(sender.0, chain, (range, after), effects),
+            RewindMessage::RangePart(part) => self.on_range_part(now, sender.0, chain, *part, effects),
+            _ => self.with(now, frame.shard, effects, |replica, ctx| {
+                replica.replication.on_rewind_frame(&mut replica.executor, sender, frame, ctx);
+            }),
+        }
+    }
+
     /// Adopts a new dictionary. Ranges whose chain is the same allocation as before are skipped.
     fn on_adopt(&mut self, now: Now, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
         let dictionary = Arc::clone(&adoption.published.dictionary);
@@ -553,14 +584,12 @@ impl Store {
     }
 
     fn on_archived(&mut self, number: u64) {
-        let limits = &self.limits.clone();
         let was_full = self.shared.resources.archive.is_full(&self.shared.env.limits);
         let settled = self.shared.resources.archive.settle(number);
         for (range, place) in settled {
             let Some(replica) = self.replicas.shard_mut(range) else { continue };
-            if replica.replication.on_archived(place, limits) {
-                self.touched.push(range);
-            }
+            replica.replication.on_archived(place);
+            self.touched.push(range);
         }
         if was_full && !self.shared.resources.archive.is_full(&self.shared.env.limits) {
             self.touched.extend(self.replicas.shards().map(|replica| replica.id().first_range()));
@@ -583,14 +612,19 @@ impl Store {
         for range in changed {
             // A replica that was dropped since it changed already has a deletion record.
             let Some(ShardReplica { replication, executor, .. }) = self.replicas.shard_mut(range) else { continue };
-            let taken =
-                replication.take_archive_records(executor, &self.limits, &mut self.archive_buffers, &mut records);
+            let taken = replication.take_archive_records(
+                executor,
+                now.instant,
+                &self.limits,
+                &mut self.archive_buffers,
+                &mut records,
+            );
             let Some((position, more)) = taken else { continue };
             snapshot_bytes += more;
             copies.push((range, position));
         }
         let number = self.shared.resources.archive.record_batch(copies, snapshot_bytes);
-        let is_awaited = self.shared.resources.archive.take_awaited() || self.limits.archiving == Archiving::Through;
+        let is_awaited = self.shared.resources.archive.take_awaited();
         effects.push(Effect::Archive { number, records, is_awaited });
     }
 

@@ -99,6 +99,12 @@ impl FeatureLevel {
     /// Part of level 14: a handshake may be refused with `Protected` or `SecretRequired`.
     pub const PROTECTED_PEERS: Self = Self::HOSTS;
 
+    /// Part of level 14: a coordinator applies an intent only once it is durable.
+    pub const DURABLE_INTENTS: Self = Self::HOSTS;
+
+    /// Part of level 14: a recovery fetches damaged ranges from other replicas, and records whether it has lost anything.
+    pub const RECOVERY_VERDICTS: Self = Self::HOSTS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::HOSTS;

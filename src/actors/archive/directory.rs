@@ -15,9 +15,11 @@ use keyval_os::files;
 use keyval_settings::{ArchiveMode, Buffers, Settings};
 use keyval_storage::archive::{Archive, Embedded, Postgres};
 use keyval_storage::journal::Journal;
+use keyval_storage::ring::Rings;
 use keyval_types::NodeId;
 
 use crate::actors::archive::reader;
+use crate::actors::state::archive::OpenedArchive;
 
 /// The archive's folder within the data directory.
 pub(crate) const ARCHIVE_DIR: &str = "archive";
@@ -42,9 +44,6 @@ impl Plan {
         let database =
             (is_enabled && settings.archive.is_shared()).then(|| Postgres::new(&settings.archive.url.0, node));
         let database = database.transpose().map_err(|reason| format!("archive.url cannot be used: {reason}"))?;
-        let database = database.map(|database| {
-            keyval_storage::archive::with_synchronous_commit(database, settings.archive.mode == ArchiveMode::Through)
-        });
         let location = database.as_ref().map(Postgres::place);
         let owner = owner(&directory, node).map_err(|error| format!("{}: {error}", directory.display()))?;
         if let Owner::ThisNode(recorded) = &owner
@@ -72,7 +71,7 @@ pub fn check(settings: &Settings, journal: &Journal, is_in_use: bool) -> Result<
 }
 
 /// Opens this node's archive, if it has one. Another node's archive in its place is moved aside.
-pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn Archive>>, String> {
+pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<OpenedArchive>, String> {
     let node = journal.identity().node;
     let Plan { directory, is_enabled, database, owner } = Plan::new(settings, node)?;
     let describe = |error: std::io::Error| format!("{}: {error}", directory.display());
@@ -84,12 +83,23 @@ pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn Arc
     }
     let location = database.as_ref().map(Postgres::place);
     let owner_line = location.map_or(node.to_string(), |location| format!("{node}{ELSEWHERE}, {location}"));
-    let archive = open_backend(settings, &directory, database, matches!(owner, Owner::ThisNode(_)))?;
+    let exists = matches!(owner, Owner::ThisNode(_));
+    let backend = open_backend(settings, &directory, database, exists)?;
     let owner = directory.join(OWNER_FILE);
     if fs::read_to_string(&owner).ok().is_none_or(|recorded| recorded != owner_line) {
         files::replace(&owner, owner_line.as_bytes(), files::USUAL).map_err(describe)?;
     }
-    Ok(Some(archive))
+    if let Some(mesh) = journal.mesh() {
+        backend.join(mesh);
+    }
+    let rings = if exists { Rings::open(&directory).map_err(describe)? } else { Rings::new(&directory) };
+    let replay = reader::replay(&*backend, &rings).map_err(|why| format!("cannot start without the archive: {why}"))?;
+    let current = journal.identity().incarnation;
+    // A database that has failed over may lack what it had confirmed.
+    let has_lost_writes = settings.archive.is_shared() && replay.has_gap;
+    let intact_since =
+        if has_lost_writes { current } else { rings.intact_since(journal.previous_incarnation(), current) };
+    Ok(Some(OpenedArchive { backend, rings, intact_since, replay: Arc::new(replay) }))
 }
 
 /// Opens the database if one is configured, or else the embedded archive. Unless the archive `exists` already, rows that this
@@ -187,9 +197,14 @@ pub fn retire(data_dir: &Path, is_drained: bool) {
     }
 }
 
+/// The names of the files that an archive may have.
+pub fn files_in(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    [OWNER_FILE.to_owned()].into_iter().chain(Rings::files_in(directory)).chain(Embedded::FILES.map(String::from))
+}
+
 /// Deletes the archive's own files, and the folder if nothing else is in it.
 fn remove(directory: &Path) -> std::io::Result<()> {
-    for file in [OWNER_FILE].into_iter().chain(Embedded::FILES) {
+    for file in files_in(directory) {
         match fs::remove_file(directory.join(file)) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -212,8 +227,8 @@ fn move_aside(directory: &Path, reason: &str) -> std::io::Result<()> {
         // A mount point cannot be renamed, so move the files into a subfolder.
         aside = directory.join(name);
         fs::create_dir(&aside)?;
-        for file in [OWNER_FILE].into_iter().chain(Embedded::FILES) {
-            match fs::rename(directory.join(file), aside.join(file)) {
+        for file in files_in(directory) {
+            match fs::rename(directory.join(&file), aside.join(&file)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}
             }

@@ -29,12 +29,15 @@ pub struct Group {
     pub last_numbers: BTreeMap<usize, u64>,
     pub flushes: Vec<oneshot::Sender<()>>,
     pub bytes: usize,
+    /// Whether clients wait for the sync.
+    pub is_awaited: bool,
 }
 
 impl Group {
     pub fn add(&mut self, message: WriterMessage) {
         match message {
-            WriterMessage::Append { worker, number, records } => {
+            WriterMessage::Append { worker, number, records, is_awaited } => {
+                self.is_awaited |= is_awaited;
                 self.bytes += records.iter().map(|record| record.changes.bytes()).sum::<usize>();
                 self.records.extend(records);
                 self.last_numbers.insert(worker, number);
@@ -57,7 +60,7 @@ impl Group {
     }
 }
 
-/// Decides how long to delay a sync in write-through mode.
+/// Decides how long to delay a sync that clients wait for.
 ///
 /// The clients that the last sync released write again immediately. Without a short delay they would just miss the
 /// next sync, and wait for two syncs on every write.
@@ -129,7 +132,7 @@ mod tests {
         for number in 1..=10 {
             let changes = vec![Change::Put(Bytes::from_static(b"large"), value.clone())].into();
             let records = vec![Record { range: RangeId(0), copy: None, changes }];
-            sender.send(WriterMessage::Append { worker: 0, number, records }).unwrap();
+            sender.send(WriterMessage::Append { worker: 0, number, records, is_awaited: false }).unwrap();
         }
         let groups = std::iter::from_fn(|| {
             let mut group = Group::default();

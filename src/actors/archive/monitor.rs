@@ -14,7 +14,7 @@ use keyval_types::MeshId;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-use super::writer::{flush, rewrite_range, sync};
+use super::writer::{flush, record_clean_stop, rewrite_range, sync};
 use crate::actors::state::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -36,6 +36,7 @@ pub fn start(node: &Arc<Node>) {
 /// Flushes the archive before the process exits. Also rewrites ranges that a shared archive has lost, while they are still in memory.
 pub async fn flush_and_repair(node: &Arc<Node>) {
     flush(node).await;
+    record_clean_stop(node);
     let Some(archive) = shared_archive(node) else { return };
     let (node, (done, repaired)) = (node.clone(), oneshot::channel());
     let spawned = thread::Builder::new().name("archive-repair".into()).spawn(move || {

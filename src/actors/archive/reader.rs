@@ -12,13 +12,15 @@ use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::Change;
 use keyval_messages::status::{ArchiveCheck, ArchiveDamage};
 use keyval_storage::archive::{Archive, ArchiveError};
-use keyval_store::store;
+use keyval_storage::ring::Rings;
+use keyval_store::store::{self, Replay};
 use keyval_types::{CompressionMode, Instant, RangeId};
 use rustix::process::nice;
 use tokio::sync::oneshot;
 
 use super::writer::{RETRY_DELAY, rewrite_range};
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 
 /// How many times `with_retries` retries an unavailable archive.
@@ -105,7 +107,7 @@ pub fn recover(node: &Arc<Node>, worker: usize, lookups: Vec<store::Lookup>) {
                     Ok(copy) => break Some(Box::new(copy)),
                     Err(ArchiveError::Missing(_)) => break None,
                     Err(error @ ArchiveError::Damaged { .. }) => {
-                        tracing::error!("{error}; the range has no other replica and restarts empty");
+                        tracing::error!("{error}; the range has no other replica");
                         break None;
                     }
                     Err(error) => {
@@ -144,7 +146,8 @@ pub fn load(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
                 continue;
             }
             builder.follow(node, archive);
-            match load_range(&mut builder, archive, range, node.now().instant) {
+            let replay = node.archive().and_then(|handle| lock(&handle.replay).clone()).unwrap_or_default();
+            match load_range(&mut builder, (archive, &replay), range, node.now().instant) {
                 Ok(copy) => {
                     deliver(&node.actors().stores[worker], store::Input::Recalled { range, copy });
                     failures = 0;
@@ -181,11 +184,11 @@ fn is_cancelled(node: &Node, range: RangeId) -> bool {
 /// Returns `None` if the range is missing or damaged.
 fn load_range(
     builder: &mut Builder,
-    archive: &dyn Archive,
+    (archive, replay): (&dyn Archive, &Replay),
     range: RangeId,
     now: Instant,
 ) -> Result<Option<Box<(ArchivedCopy, Keyspace)>>, ArchiveError> {
-    match with_retries(|| builder.build(range, now, |each| archive.read(range, each))) {
+    match with_retries(|| builder.build(range, now, |each| read(archive, replay, range, each))) {
         Ok(copy) => Ok(Some(Box::new(copy))),
         Err(ArchiveError::Missing(_)) => Ok(None),
         Err(error @ ArchiveError::Damaged { .. }) => {
@@ -194,6 +197,26 @@ fn load_range(
         }
         Err(error) => Err(error),
     }
+}
+
+/// Reads a copy, with those writes from the rings that the archive does not have yet.
+pub fn read(
+    archive: &dyn Archive,
+    replay: &Replay,
+    range: RangeId,
+    each: &mut dyn FnMut(Vec<Change>),
+) -> Result<ArchivedCopy, ArchiveError> {
+    let archived = archive.read(range, each)?;
+    Ok(replay.complete(range, archived, each))
+}
+
+/// Lists the archive's copies, and finds the writes that only the rings have.
+pub fn replay(archive: &dyn Archive, rings: &Rings) -> Result<Replay, String> {
+    let mut replay = Replay::new(with_retries(|| archive.ranges()).map_err(|error| error.to_string())?);
+    rings
+        .read(|ring| replay.add_ring(ring, rings.salt()))
+        .map_err(|error| format!("cannot read the archive's rings: {error}"))?;
+    Ok(replay)
 }
 
 /// Retries an operation a bounded number of times while the archive is unavailable.
@@ -327,8 +350,9 @@ mod tests {
 
         archive.failures_left.store(3, Ordering::Relaxed);
         let now = Instant(0) + Duration::from_secs(5_000);
-        let (archived, mut keyspace) =
-            *load_range(&mut Builder::default(), &archive, range, now).unwrap().expect("the range is intact");
+        let (archived, mut keyspace) = *load_range(&mut Builder::default(), (&archive, &Replay::default()), range, now)
+            .unwrap()
+            .expect("the range is intact");
         assert_eq!((archived, keyspace.len()), (copy, 1));
         keyspace.tick(now.seconds() + 3);
         assert_eq!(keyspace.usage(b"color").map(|key| key.idle), Some(3));
@@ -336,7 +360,7 @@ mod tests {
         // An archive that stays unavailable is an error, not an empty archive.
         archive.failures_left.store(u32::MAX, Ordering::Relaxed);
         assert!(matches!(
-            load_range(&mut Builder::default(), &archive, range, now),
+            load_range(&mut Builder::default(), (&archive, &Replay::default()), range, now),
             Err(ArchiveError::Unavailable { .. })
         ));
         assert_eq!(archive.inner.ranges().unwrap(), BTreeMap::from([(range, copy)]));

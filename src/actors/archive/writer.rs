@@ -11,22 +11,25 @@ use std::time::Duration;
 
 use keyval_dispatch::statistics::LatencyEvent;
 use keyval_messages::archive::Record;
-use keyval_settings::ArchiveMode;
+use keyval_settings::{ArchiveMode, Buffers};
 use keyval_storage::archive::{Archive, ArchiveError};
 use keyval_store::store;
-use keyval_types::RangeId;
+use keyval_types::{Instant, RangeId};
 use tokio::sync::oneshot;
 
 use super::group_commit::{Group, SyncDelay};
 use super::write_rate::{self, WriteRate};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
-use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
+use crate::actors::state::archive::WriterMessage;
 use crate::actors::state::data_size;
 use crate::actors::state::node::Node;
 
 /// The pause between attempts on an unavailable archive.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The pause between attempts to create the rings.
+const RING_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// After this long without writes, the writer thread runs a compaction step.
 const SHORT_IDLE: Duration = Duration::from_millis(20);
@@ -41,16 +44,16 @@ const MAX_COMPACTION_BACKLOG: usize = 1 << 30;
 /// Under steady writes a full compaction may never finish, so one that a client asked for ends after this time.
 const MAX_REQUESTED_COMPACTION: Duration = Duration::from_secs(300);
 
-/// Gives the node its archive and starts the writer thread, which runs until the process exits.
-pub fn start(node: &Arc<Node>, archive: Arc<dyn Archive>) {
-    let (handle, queue) = ArchiveHandle::new(archive.clone());
-    node.set_archive(handle);
+/// Starts the writer thread of a node that has its [`ArchiveHandle`](crate::actors::state::archive::ArchiveHandle). It runs until the
+/// process exits.
+pub fn start(node: &Arc<Node>, archive: Arc<dyn Archive>, queue: Receiver<WriterMessage>) {
     let writer = Writer {
         node: node.clone(),
         archive,
         queue,
         next: Group::default(),
-        delay: (node.settings.archive.mode == ArchiveMode::Through).then(SyncDelay::default),
+        delay: SyncDelay::default(),
+        rings_due: Some(Instant::default()),
         backlog: Backlog::default(),
         rate: WriteRate::new(node.now().instant),
         is_compacted: false,
@@ -65,6 +68,14 @@ pub async fn flush(node: &Node) {
         return;
     }
     hand_over_and_sync(node, || store::Input::KeepNow).await;
+}
+
+/// Records that [`flush`] has finished, so that the next start knows that nothing is lost, also after a reboot.
+pub(super) fn record_clean_stop(node: &Node) {
+    let Some(handle) = node.archive().filter(|handle| handle.ring_files.get().is_some()) else { return };
+    if let Err(error) = handle.rings.record_synced((node.me.incarnation, handle.intact_since)) {
+        tracing::warn!("cannot record the clean stop: {error}");
+    }
 }
 
 /// Like [`flush`], for a node that keeps running: later writes do not wait for the archive.
@@ -114,8 +125,9 @@ struct Writer {
     queue: Receiver<WriterMessage>,
     /// The writes collected for the next sync.
     next: Group,
-    /// Set in write-through mode, where clients wait for each sync.
-    delay: Option<SyncDelay>,
+    delay: SyncDelay,
+    /// When to try to open the rings. None once they are open.
+    rings_due: Option<Instant>,
     backlog: Backlog,
     rate: WriteRate,
     /// Nothing was written since the last full compaction.
@@ -131,6 +143,10 @@ struct Backlog {
 
 impl Writer {
     fn run(mut self) {
+        if !self.append_replay() {
+            return;
+        }
+        self.open_rings();
         // The idle time after which to compact, or `None` if nothing is left to compact.
         let mut idle_timeout = Some(SHORT_IDLE);
         loop {
@@ -145,10 +161,43 @@ impl Writer {
                 }
             }
             let Some(bytes) = self.write_group() else { return };
+            self.open_rings();
             self.rate.record(bytes);
             self.is_compacted = false;
             self.compact_under_load(bytes);
             idle_timeout = Some(SHORT_IDLE);
+        }
+    }
+
+    /// Adds the writes from the rings to the archive, which frees the rings. Returns false after a fatal error.
+    fn append_replay(&self) -> bool {
+        let replay = &self.node.archive().expect("the writer has an archive").replay;
+        let records = lock(replay).as_ref().map(|replay| replay.records()).unwrap_or_default();
+        let bytes = records.iter().map(|record| record.changes.bytes()).sum();
+        if !records.is_empty() {
+            tracing::info!("the rings have writes to {} ranges that the archive lacks; adding them", records.len());
+        }
+        let is_appended = self.append(records, bytes);
+        lock(replay).take_if(|_| is_appended);
+        is_appended
+    }
+
+    /// Lets the workers use their rings, if that is due. Until then each write waits for a sync.
+    fn open_rings(&mut self) {
+        let node = &self.node;
+        let now = node.now().instant;
+        if self.rings_due.take_if(|due| *due <= now).is_none() {
+            return;
+        }
+        let handle = node.archive().expect("the writer has an archive");
+        let count = if node.settings.archive.mode == ArchiveMode::Behind { node.workers } else { 0 };
+        let incarnations = (node.me.incarnation, handle.intact_since);
+        match handle.rings.activate(incarnations, count, Buffers::of(&node.settings).ring) {
+            Ok(files) => _ = handle.ring_files.set(files),
+            Err(error) => {
+                tracing::warn!("cannot create the archive's rings, so every write waits for a sync: {error}");
+                self.rings_due = Some(now + RING_RETRY_DELAY);
+            }
         }
     }
 
@@ -202,20 +251,20 @@ impl Writer {
     fn write_group(&mut self) -> Option<usize> {
         self.next.fill(&self.queue);
         let was_delay_wasted = self.wait_for_writers();
-        let Group { records, last_numbers, flushes, bytes } = std::mem::take(&mut self.next);
+        let Group { records, last_numbers, flushes, bytes, is_awaited } = std::mem::take(&mut self.next);
         let start = self.node.now().instant;
         if !self.append(records, bytes) {
             return None;
         }
         self.node.health.record_sync(self.node.now().instant.since(start));
         self.node.activity.logs.record_latency(LatencyEvent::ArchiveSync, start, self.node.now());
-        if self.node.settings.archive.mode == ArchiveMode::Through {
+        if is_awaited {
             self.node.activity.archive_writes.note(start, self.node.now().instant);
         }
         // Measure the queue before acknowledging. Afterwards the acknowledged clients write again, and would be counted twice.
         self.next.fill(&self.queue);
-        if let Some(delay) = &mut self.delay {
-            delay.record(bytes, self.next.bytes, self.node.now().instant.since(start), was_delay_wasted);
+        if is_awaited {
+            self.delay.record(bytes, self.next.bytes, self.node.now().instant.since(start), was_delay_wasted);
         }
         for (worker, number) in last_numbers {
             deliver(&self.node.actors().stores[worker], store::Input::Archived(number));
@@ -230,7 +279,9 @@ impl Writer {
     /// wasted, because less than half of the expected bytes arrived.
     fn wait_for_writers(&mut self) -> bool {
         let (start, initial) = (self.node.now().instant, self.next.bytes);
-        while let Some(delay) = self.delay.as_ref().filter(|delay| !delay.is_ready(self.next.bytes)) {
+        while let Some(delay) =
+            Some(&self.delay).filter(|delay| self.next.is_awaited && !delay.is_ready(self.next.bytes))
+        {
             let left = delay.timeout.checked_sub(self.node.now().instant.since(start));
             let Some(message) = left.and_then(|left| self.queue.recv_timeout(left).ok()) else {
                 return (self.next.bytes - initial) * 2 < delay.expected_bytes - initial;

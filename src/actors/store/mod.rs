@@ -12,6 +12,7 @@ pub mod flushed;
 pub mod key_scan;
 mod lag;
 pub mod meter;
+mod ring;
 mod script_jobs;
 mod upkeep;
 pub mod waiting;

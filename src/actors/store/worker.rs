@@ -217,6 +217,9 @@ impl Worker {
                 tracing::trace!(target: "keyval::steps", %from, ?frame);
                 store.take_frame(now, (from, incarnation), frame, &mut effects);
             }
+            if store.awaits_ring() {
+                self.write_ring(&mut store);
+            }
             step_all(&mut *store, now, [Input::Timer], &mut effects);
             drop(store);
             self.perform_step(&mut effects);
@@ -228,7 +231,12 @@ impl Worker {
     fn step(&self, inputs: impl IntoIterator<Item = Input>) {
         let mut effects = self.effects.take();
         let inputs = self.changed_transfers().into_iter().chain(inputs);
-        step_all(&mut *self.store(), self.node.now(), inputs, &mut effects);
+        let mut store = self.store();
+        if store.awaits_ring() {
+            self.write_ring(&mut store);
+        }
+        step_all(&mut *store, self.node.now(), inputs, &mut effects);
+        drop(store);
         self.perform_step(&mut effects);
         self.effects.set(effects);
     }
@@ -346,6 +354,10 @@ impl Worker {
     pub fn perform(&self, effects: impl IntoIterator<Item = Effect>) {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
         self.send_frames();
+        // The next replica has been sent the writes, so its work overlaps with this.
+        if self.store.borrow().has_ring_writes() && self.write_ring(&mut self.store()) {
+            self.settle_soon();
+        }
         self.send_memory_messages();
         self.hand_off_ranges();
         self.start_script_jobs();
@@ -450,14 +462,14 @@ impl Worker {
             Effect::Vouched { id, ranges } => {
                 deliver(&self.node.actors().ownership, ownership::Input::Vouched { id, ranges });
             }
-            Effect::Recollected { id, copies } => {
-                deliver(&self.node.actors().ownership, ownership::Input::Recollected { id, copies });
+            Effect::Recollected { id, copies, health } => {
+                deliver(&self.node.actors().ownership, ownership::Input::Recollected { id, copies, health });
             }
             Effect::Archive { number, records, is_awaited } => {
                 if is_awaited {
                     read_batching::suspend(self.node.now().instant);
                 }
-                self.node.send_to_archive(WriterMessage::Append { worker: self.number, number, records });
+                self.node.send_to_archive(WriterMessage::Append { worker: self.number, number, records, is_awaited });
             }
             Effect::Announce(_, all) => self.node.pubsub.announce(&all),
             Effect::Overdue(overdue) => {

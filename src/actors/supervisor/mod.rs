@@ -22,7 +22,6 @@ use keyval_dictionary::Dictionary;
 use keyval_messages::ownership::Role;
 use keyval_messages::peer::PeerKey;
 use keyval_settings::Settings;
-use keyval_storage::archive::Archive;
 use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
 
@@ -32,6 +31,7 @@ use crate::actors::control::{
 };
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
+use crate::actors::state::archive::OpenedArchive;
 use crate::actors::state::markers::Marker;
 use crate::actors::state::messages::Shutdown;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
@@ -48,7 +48,7 @@ pub struct Resources {
     pub settings: Settings,
     pub environment: Environment,
     pub journal: Journal,
-    pub archive: Option<Arc<dyn Archive>>,
+    pub archive: Option<OpenedArchive>,
     pub listeners: Listeners,
     pub tls: Option<Arc<Tls>>,
 }

@@ -6,12 +6,11 @@ use actix::{Actor, Addr, AsyncContext, Message, Recipient};
 use keyval_control::election;
 use keyval_messages::election::Recovered;
 use keyval_settings::{ArchiveMode, Buffers};
-use keyval_storage::archive::Archive;
 use keyval_storage::journal::Journal;
-use keyval_store::store;
+use keyval_store::store::{self, Replay};
 
 use super::{Listeners, backups};
-use crate::actors::archive::{monitor, reader, writer};
+use crate::actors::archive::{monitor, writer};
 use crate::actors::client::gateway::Gateway;
 use crate::actors::client::router::Router;
 use crate::actors::client::script_orders;
@@ -27,6 +26,7 @@ use crate::actors::runtime::faults::Target;
 use crate::actors::runtime::machine_actor::Start;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::addresses::Actors;
+use crate::actors::state::archive::{ArchiveHandle, OpenedArchive};
 use crate::actors::state::node::Node;
 use crate::actors::state::pubsub;
 use crate::actors::store::actor::Store;
@@ -34,7 +34,13 @@ use crate::actors::store::addresses::Stores;
 use crate::actors::store::worker::store_config;
 
 /// Starts every actor that does not depend on the mesh. The ports are served last, once all addresses are known.
-pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn Archive>>, listeners: Listeners) {
+pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<OpenedArchive>, listeners: Listeners) {
+    let replay = archive.as_ref().map(|archive| archive.replay.clone());
+    let writer_queue = archive.map(|archive| {
+        let (handle, queue) = ArchiveHandle::new(archive);
+        node.set_archive(handle);
+        queue
+    });
     let threads: Vec<Thread> = (0..node.workers).map(|_| node.environment.new_thread()).collect();
     let stores = Stores::default();
 
@@ -44,7 +50,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
     let ownership = start(node, &stores, control, move |node, _| Ownership::new(node, seed));
     let link_manager = start(node, &stores, control, LinkManager::new);
     let (store_addresses, routers): (Vec<_>, Vec<_>) = (threads.iter().enumerate())
-        .map(|(worker, thread)| start_worker(node, &stores, thread, worker, archive.clone()))
+        .map(|(worker, thread)| start_worker(node, &stores, thread, worker, replay.clone()))
         .unzip();
 
     stores.set(store_addresses.clone());
@@ -66,8 +72,8 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
         group_samples: recipients(&routers),
         threads,
     });
-    if let Some(archive) = archive {
-        writer::start(node, archive);
+    if let Some((handle, queue)) = node.archive().zip(writer_queue) {
+        writer::start(node, handle.backend.clone(), queue);
         monitor::start(node);
     }
     node.actors().threads[0].spawn(pubsub::follow_dictionary(node.clone()));
@@ -140,29 +146,21 @@ fn start_worker(
     stores: &Stores,
     thread: &Thread,
     worker: usize,
-    archive: Option<Arc<dyn Archive>>,
+    replay: Option<Arc<Replay>>,
 ) -> (Addr<Store>, Addr<Router>) {
     let store = start(node, stores, thread, move |node, stores| {
-        let machine = store_machine(&node, worker, archive.as_deref());
+        let machine = store_machine(&node, worker, replay.as_deref());
         Store::new(node, stores, worker, machine)
     });
     let (node, stores) = (node.clone(), stores.clone());
     (store, thread.start(move |context| Router::new(node, stores, worker, context.address())))
 }
 
-fn store_machine(node: &Node, worker: usize, archive: Option<&dyn Archive>) -> store::Store {
-    let mut machine = store::Store::with_limits(store_config(node, worker), store_limits(node, archive.is_some()));
-    if let Some(archive) = archive {
-        match reader::with_retries(|| archive.ranges()) {
-            Ok(archived) => {
-                machine.expect_archived(archived.keys().copied());
-                machine.describe_archive(archived);
-            }
-            Err(error) => {
-                tracing::error!("cannot start without the archive: {error}");
-                std::process::exit(1);
-            }
-        }
+fn store_machine(node: &Node, worker: usize, replay: Option<&Replay>) -> store::Store {
+    let mut machine = store::Store::with_limits(store_config(node, worker), store_limits(node, replay.is_some()));
+    if let Some((handle, replay)) = node.archive().zip(replay) {
+        machine.expect_archived(replay.copies.keys().copied());
+        machine.describe_archive(replay.copies.clone(), handle.intact_since);
     }
     machine
 }
@@ -181,6 +179,7 @@ fn store_limits(node: &Node, has_archive: bool) -> store::Limits {
         shared: settings.archive.is_shared(),
         memory: settings.limits().worker_memory,
         unarchived_bytes: Buffers::of(settings).unarchived / workers,
+        ring_bytes: Buffers::of(settings).ring,
         eviction: settings.memory.policy,
         ..defaults
     }

@@ -13,7 +13,7 @@ use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::{CommanderMessage, Forecast, HealthProblem, MeshOrder, Proposal, ShardMessage};
-use keyval_messages::ownership::{NodeDescriptor, OwnershipMessage};
+use keyval_messages::ownership::{CopyHealth, NodeDescriptor, OwnershipMessage};
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, ShardId, Stamp, Version};
 
@@ -148,6 +148,8 @@ pub enum Input {
         id: u64,
         /// For each range whose epoch the store knows: the last write of its complete copy, or None if it has no such copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
+        /// Which of these copies are intact, and which ranges are damaged.
+        health: CopyHealth,
     },
     /// A local store reports which of the ranges in `Effect::Vouch` it serves.
     Vouched {

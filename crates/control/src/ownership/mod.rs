@@ -88,7 +88,7 @@ use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder, ShardMessage};
-use keyval_messages::ownership::{NodeDescriptor, Order, OwnershipMessage};
+use keyval_messages::ownership::{CopyHealth, NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::peer::PeerKey;
 use keyval_types::Machine;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, ShardId, Stamp, Term};
@@ -374,8 +374,8 @@ impl Ownership {
                 let id = self.relay_query(from.node, id);
                 effects.push(Effect::Recollect { id, ranges });
             }
-            OwnershipMessage::Recollected { id, copies } => {
-                self.update_and_review(now, |leader| leader.reports.on_recollected(id, &copies, from));
+            OwnershipMessage::Recollected { id, copies, health } => {
+                self.update_and_review(now, |leader| leader.reports.on_recollected(id, &copies, &health, from));
             }
             OwnershipMessage::Count { id, range, epoch, from: place } => {
                 effects.push(Effect::Count { asker: from.node, id, range, epoch, from: place });
@@ -497,13 +497,14 @@ impl Ownership {
         now: Instant,
         id: u64,
         copies: Vec<(RangeId, Option<Stamp>)>,
+        health: CopyHealth,
         effects: &mut Vec<Effect>,
     ) {
         let own = self.own_incarnation();
         if let Some((to, id)) = self.relayed_queries.get(&id).copied() {
-            effects.push(Effect::Send { to, message: OwnershipMessage::Recollected { id, copies } });
+            effects.push(Effect::Send { to, message: OwnershipMessage::Recollected { id, copies, health } });
         } else {
-            self.update_and_review(now, |leader| leader.reports.on_recollected(id, &copies, own));
+            self.update_and_review(now, |leader| leader.reports.on_recollected(id, &copies, &health, own));
         }
     }
 
@@ -698,7 +699,7 @@ impl Machine for Ownership {
             }
             Input::Parked { range, epoch } => self.on_parked(now, range, epoch, self.own_incarnation(), effects),
             Input::Vouched { id, ranges } => self.on_vouched(now, id, ranges, effects),
-            Input::Recollected { id, copies } => self.on_recollected(now, id, copies, effects),
+            Input::Recollected { id, copies, health } => self.on_recollected(now, id, copies, health, effects),
             Input::Verify { id, range } => {
                 self.on_verify(id, range.map(|range| range.0..range.0.saturating_add(1)), effects)
             }

@@ -62,6 +62,9 @@ impl Ownership {
             Backups(change) => leader.requests.configure(requester, Change::Backups(change), &published.dictionary),
             Indexes(change) => leader.requests.configure(requester, Change::Indexes(change), &published.dictionary),
             Report(report) => leader.requests.configure(requester, Change::Report(report), &published.dictionary),
+            Admin(Order::AcceptLoss(ranges)) => {
+                leader.requests.configure(requester, Change::AcceptLoss(ranges), &published.dictionary)
+            }
             Admin(Order::Scripts(change)) => leader.requests.change_scripts(requester, change, &published.dictionary),
             Admin(Order::Config(changes)) => leader.requests.change_config(requester, changes),
             Admin(Order::Users(change)) => leader.requests.change_users(requester, change, &published.dictionary),

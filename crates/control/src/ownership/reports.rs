@@ -11,7 +11,7 @@ use std::time::Duration;
 use keyval_dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
-use keyval_messages::ownership::{Chain, Replica, ReplicaState};
+use keyval_messages::ownership::{Chain, CopyHealth, Replica, ReplicaState};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId, ShardId, Stamp};
 
 /// One incarnation of a node.
@@ -101,6 +101,9 @@ struct CopyReport {
     incarnation: Incarnation,
     /// The last write in the copy. None if the node has no complete copy.
     until: Option<Stamp>,
+    is_intact: bool,
+    /// The damaged ranges of all shards in the report.
+    damaged: Vec<RangeId>,
 }
 
 impl ReplicaReports {
@@ -145,13 +148,25 @@ impl ReplicaReports {
     }
 
     /// Records which copies a node has of ranges that have lost all serving replicas.
-    pub fn on_recollected(&mut self, id: u64, copies: &[(RangeId, Option<Stamp>)], by: NodeIncarnation) {
+    pub fn on_recollected(
+        &mut self,
+        id: u64,
+        copies: &[(RangeId, Option<Stamp>)],
+        health: &CopyHealth,
+        by: NodeIncarnation,
+    ) {
         let is_addressee = |query: &&Query| query.to == by.node && !sites::fires(Site::WordForgotten);
         let Some(query) = self.queries.get(&id).filter(is_addressee) else { return };
         for (range, until) in copies {
             let shard = ShardId::starting_at(*range);
             if let Some(epoch) = query.shards.get(&shard) {
-                let reply = CopyReport { epoch: *epoch, incarnation: by.incarnation, until: *until };
+                let reply = CopyReport {
+                    epoch: *epoch,
+                    incarnation: by.incarnation,
+                    until: *until,
+                    is_intact: health.intact.contains(range),
+                    damaged: health.damaged.clone(),
+                };
                 self.copy_reports.insert((shard, by.node), reply);
             }
         }
@@ -159,8 +174,22 @@ impl ReplicaReports {
 
     /// The last write in a node's copy of a range, as reported in this epoch. None without a report; `Some(None)` without a copy.
     pub fn reported_copy(&self, shard: ShardId, epoch: Epoch, by: NodeIncarnation) -> Option<Option<Stamp>> {
-        let reply = self.copy_reports.get(&(shard, by.node))?;
-        (reply.epoch == epoch && reply.incarnation == by.incarnation).then_some(reply.until)
+        Some(self.copy_report(shard, epoch, by)?.until)
+    }
+
+    /// Whether a node has reported in this epoch that its copy has every write that it has acknowledged.
+    pub fn is_intact(&self, shard: ShardId, epoch: Epoch, by: NodeIncarnation) -> bool {
+        self.copy_report(shard, epoch, by).is_some_and(|report| report.is_intact)
+    }
+
+    /// Whether a node has reported in this epoch that a range of a shard is damaged in its archive.
+    pub fn is_damaged(&self, (shard, range): (ShardId, RangeId), epoch: Epoch, by: NodeIncarnation) -> bool {
+        self.copy_report(shard, epoch, by).is_some_and(|report| report.damaged.contains(&range))
+    }
+
+    fn copy_report(&self, shard: ShardId, epoch: Epoch, by: NodeIncarnation) -> Option<&CopyReport> {
+        let report = self.copy_reports.get(&(shard, by.node))?;
+        (report.epoch == epoch && report.incarnation == by.incarnation).then_some(report)
     }
 
     /// Whether the last serving replica has reported, in this epoch, that the chain's joiner has caught up.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use keyval_acl::UserChange;
 use keyval_dictionary::Dictionary;
 use keyval_dictionary::Published;
+use keyval_dictionary::list_ranges;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::Proposal;
@@ -101,13 +102,13 @@ impl PendingDrop {
     fn describe(&self, node: NodeId) -> Vec<String> {
         let mut lines = vec![format!("node {node} is off the roster")];
         if !self.archived_ranges.is_empty() {
-            let ranges = describe_ranges(&self.archived_ranges);
+            let ranges = list_ranges(&self.archived_ranges);
             lines.push(format!("{ranges} waited for it; they continue from the archive of another replica"));
         }
         let lost: Vec<RangeId> =
             self.sole_ranges.iter().filter(|it| !self.archived_ranges.contains(it)).copied().collect();
         if !lost.is_empty() {
-            let ranges = describe_ranges(&lost);
+            let ranges = list_ranges(&lost);
             lines.push(format!(
                 "it was the only replica of {ranges}; they are recovered from an archive or a former replica, if there is one"
             ));
@@ -559,15 +560,8 @@ fn may_drop(
             "the commander is new and does not know yet whether {name} is alive; try again in a moment"
         ));
     }
-    let ranges = describe_ranges(&sole_ranges);
+    let ranges = list_ranges(&sole_ranges);
     Err(format!("{name} is alive and the only replica of {ranges}; stop its process first, then drop it"))
-}
-
-/// Formats the number of ranges and the first few ids.
-fn describe_ranges(ranges: &[RangeId]) -> String {
-    let shown: Vec<String> = ranges.iter().take(5).map(ToString::to_string).collect();
-    let more = if ranges.len() > shown.len() { ", ..." } else { "" };
-    format!("{} ranges ({}{more})", ranges.len(), shown.join(", "))
 }
 
 /// The ranges that only this node serves once the `dropped` nodes are gone, and those that wait for its archive.

@@ -3,14 +3,15 @@
 
 use std::collections::VecDeque;
 
-use keyval_dictionary::Dictionary;
 use keyval_dictionary::backups::BackupChange;
 use keyval_dictionary::groups::GroupChange;
 use keyval_dictionary::indexes::IndexChange;
 use keyval_dictionary::operations::{OVERRIDABLE, Operations, READ_ONLY};
+use keyval_dictionary::{Dictionary, list_ranges};
 use keyval_messages::node::Proposal;
 use keyval_messages::node::report::Report;
 use keyval_messages::ownership::Command;
+use keyval_types::RangeId;
 
 use super::roster::{Reply, Requester};
 
@@ -43,6 +44,7 @@ pub(super) enum Change {
     /// None only waits for the earlier changes.
     Indexes(Option<IndexChange>),
     Report(Box<Report>),
+    AcceptLoss(Vec<RangeId>),
 }
 
 impl Change {
@@ -59,11 +61,15 @@ impl Change {
             Self::Indexes(Some(change)) => dictionary.would_change_indexes(change),
             Self::Indexes(None) => Ok(false),
             Self::Report(report) => dictionary.is_new_report(report),
+            Self::AcceptLoss(ranges) => {
+                Ok(ranges.iter().any(|it| dictionary.operations().damaged_ranges().contains(it)))
+            }
         };
         let describe = || match self {
             Self::Setting { key, value } => dictionary.describe_setting(key, value),
             Self::Groups(change) => dictionary.describe_group_change(change),
             Self::Backups(_) | Self::Report(_) => Vec::new(),
+            Self::AcceptLoss(ranges) => vec![format!("the loss of {} is accepted", list_ranges(ranges))],
             Self::Indexes(_) => vec![dictionary.indexes().revision().to_string()],
         };
         is_pending.map(|is_pending| (!is_pending).then(describe)).transpose()
@@ -76,6 +82,7 @@ impl Change {
             Self::Backups(_) => "the state of the scheduled backups",
             Self::Indexes(_) => "a search index",
             Self::Report(_) => "a report",
+            Self::AcceptLoss(_) => "the list of damaged ranges",
         }
     }
 }
@@ -115,6 +122,7 @@ impl SettingOrders {
             Change::Backups(change) => Proposal::Backups(change.clone()),
             Change::Indexes(change) => Proposal::Indexes(change.clone()?),
             Change::Report(report) => Proposal::Report(report.clone()),
+            Change::AcceptLoss(ranges) => Proposal::AcceptLoss(ranges.clone()),
         })
     }
 }

@@ -20,6 +20,7 @@ use keyval_messages::ownership::{
     Cause, Chain, FormerReplica, Member, OnTotalLoss, Replica, ReplicaState, Role, SetChain,
 };
 use keyval_types::{FeatureLevel, NodeId, RangeId, Version};
+use std::sync::Arc;
 
 /// How many former replicas of a range are remembered. This is enough to find the newest copy.
 pub const MAX_FORMER: usize = 8;
@@ -54,6 +55,9 @@ impl Dictionary {
                 Ok(step) => {
                     let chain = self.next_chain(change, step, version);
                     self.put_chain(self.shard_of(change.range), chain);
+                    if let Cause::BegunAnew { damaged, .. } | Cause::Recalled { damaged, .. } = &change.cause {
+                        Arc::make_mut(&mut self.operations).damaged_ranges.extend(damaged);
+                    }
                     done.extend(self.shard_with(change.range).ranges().iter().map(|range| (*range, &change.cause)));
                 }
                 Err(reason) => refusal = refusal.or(Some(format!("range {}: {reason}", change.range))),
@@ -269,7 +273,7 @@ impl Dictionary {
         for (range, cause) in done {
             let kind = match cause {
                 Cause::BegunAnew { .. } => EventKind::RangesLost,
-                Cause::Recalled { from, lost } if !lost.contains(from) => EventKind::RangesLost,
+                Cause::Recalled { from, lost, .. } if !lost.contains(from) => EventKind::RangesLost,
                 _ => EventKind::ChainsChanged,
             };
             let entry = by_cause.entry(self.describe_cause(cause)).or_insert((kind, subject_of(cause), Vec::new()));
@@ -304,16 +308,21 @@ impl Dictionary {
             }
             Cause::CalledOff => "a hand-over was cancelled".into(),
             Cause::Left(node) => format!("{} has left the chain; other replicas remain", name(node)),
-            Cause::Recalled { from, lost } => {
+            Cause::Recalled { from, lost, damaged, is_intact } => {
                 let names = lost.iter().map(name).collect::<Vec<_>>().join(", ");
-                if lost.contains(from) {
+                if !damaged.is_empty() {
+                    let damaged = list_ranges(damaged);
+                    format!("recovered from the archive of {}; no archive has an intact copy of {damaged}", name(from))
+                } else if lost.contains(from) {
+                    let verdict =
+                        if *is_intact { "nothing was lost" } else { "writes that were not synced may be lost" };
                     format!(
-                        "all replicas restarted or stayed away ({names}); recovered from the archive of {}",
+                        "all replicas restarted or stayed away ({names}); recovered from the archive of {}; {verdict}",
                         name(from)
                     )
                 } else if lost.is_empty() {
                     format!(
-                        "the only replica restarted; recovered from the archive of {}, which lacks some ranges",
+                        "the only replica restarted; recovered from the archive of {}, which lacks some ranges or writes",
                         name(from)
                     )
                 } else if self.member(*from).is_some_and(|member| member.node.shares) {
@@ -322,18 +331,26 @@ impl Dictionary {
                     format!("all replicas were lost ({names}); recovered from an older copy on {}", name(from))
                 }
             }
-            Cause::BegunAnew { from, lost } => {
+            Cause::BegunAnew { from, lost, damaged } => {
                 let lost: Vec<String> = lost.iter().map(name).collect();
                 let lost = lost.join(", ");
                 match from {
                     Some(node) => {
                         format!("all replicas were lost ({lost}); recreated from the copy that {} kept", name(node))
                     }
-                    None => format!("all replicas were lost ({lost}); recreated empty"),
+                    None if damaged.is_empty() => format!("all replicas were lost ({lost}); recreated empty"),
+                    None => format!("all replicas restarted ({lost}), and no archive has an intact copy"),
                 }
             }
         }
     }
+}
+
+/// Formats the number of ranges and the first few ids.
+pub fn list_ranges(ranges: &[RangeId]) -> String {
+    let shown: Vec<String> = ranges.iter().take(5).map(ToString::to_string).collect();
+    let more = if ranges.len() > shown.len() { ", ..." } else { "" };
+    format!("{} {} ({}{more})", ranges.len(), if ranges.len() == 1 { "range" } else { "ranges" }, shown.join(", "))
 }
 
 /// The node whose failure, removal or progress caused a chain change, if any. The change's event is attributed to it.

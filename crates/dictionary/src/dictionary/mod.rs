@@ -35,6 +35,7 @@ pub mod test_support;
 pub(crate) mod tests;
 mod users;
 
+pub use chains::list_ranges;
 pub use feature_level::FeatureLevelTooLow;
 pub use feature_level::{ReportedLevels, check_supported};
 pub use lease_terms::Transition;
@@ -294,6 +295,7 @@ impl Dictionary {
             Proposal::Workers(reports) => self.set_workers(reports),
             Proposal::Indexes(change) => self.change_indexes(change),
             Proposal::Report(report) => self.record_report(report),
+            Proposal::AcceptLoss(ranges) => self.accept_loss(ranges),
         };
         assert!(self.version == version, "only apply raises the version");
         match outcome {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::report::Report;
 use keyval_messages::ownership::Member;
-use keyval_types::{CompressionMode, FeatureLevel, NodeId};
+use keyval_types::{CompressionMode, FeatureLevel, NodeId, RangeId};
 
 use crate::backups::describe_span;
 use crate::dictionary::Dictionary;
@@ -57,6 +57,17 @@ impl Dictionary {
     pub(super) fn override_setting(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
         self.operations = Arc::new(self.overridden(key, value)?.ok_or_else(|| format!("{key} is {value} already"))?);
         Ok(vec![self.event(EventKind::SettingChanged, None, Vec::new(), format!("{key} is {value} now"))])
+    }
+
+    pub(super) fn accept_loss(&mut self, ranges: &[RangeId]) -> Result<Vec<Event>, String> {
+        let accepted: Vec<RangeId> =
+            ranges.iter().copied().filter(|it| self.operations.damaged_ranges.contains(it)).collect();
+        if accepted.is_empty() {
+            return Err("none of these ranges is damaged".into());
+        }
+        Arc::make_mut(&mut self.operations).damaged_ranges.retain(|range| !accepted.contains(range));
+        let text = "an operator has accepted the loss of the damaged ranges, which are served again".into();
+        Ok(vec![self.event(EventKind::Noticed, None, accepted, text)])
     }
 
     /// Whether the report would change the dictionary, or else why it is refused.

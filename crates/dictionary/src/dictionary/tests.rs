@@ -91,7 +91,7 @@ fn refuse_chain(dictionary: &mut Dictionary, to: &str) -> String {
 fn recreate(dictionary: &Dictionary, to: &str, from: Option<u64>) -> Command {
     let mut change = set(dictionary, 0, to);
     change.anew = true;
-    change.cause = Cause::BegunAnew { from: from.map(NodeId), lost: vec![NodeId(1)] };
+    change.cause = Cause::BegunAnew { from: from.map(NodeId), lost: vec![NodeId(1)], damaged: Vec::new() };
     Command::SetChains(vec![change])
 }
 
@@ -361,7 +361,11 @@ fn any_command() -> impl Strategy<Value = Command> {
             expected: Epoch(epoch),
             holders,
             anew,
-            cause: if anew { Cause::BegunAnew { from: None, lost: Vec::new() } } else { Cause::Placement },
+            cause: if anew {
+                Cause::BegunAnew { from: None, lost: Vec::new(), damaged: Vec::new() }
+            } else {
+                Cause::Placement
+            },
         },
     );
     prop_oneof![

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Trigger;
 use super::coverage::Coverage;
-use keyval_types::NodeId;
+use keyval_types::{NodeId, RangeId};
 
 /// The most nodes that an incident names.
 pub(super) const MAX_SUBJECTS: usize = 16;
@@ -144,12 +144,26 @@ impl Exposure {
 /// How many ranges lost all their replicas, by what they continued from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Losses {
-    /// From the archive of a last replica, or the shared one. Only writes that were not archived yet are lost.
+    /// From the archive of a last replica, or the shared one. Writes that were not synced yet may be lost.
     pub from_archive: usize,
     /// From the copy of a former replica. The writes since it left the chain are lost.
     pub from_older_copy: usize,
     /// From nothing.
     pub emptied: usize,
+    /// From a copy that is known to have every acknowledged write.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub intact: usize,
+}
+
+impl Losses {
+    /// Whether a range has or may have lost writes.
+    pub fn has_loss(self) -> bool {
+        self.from_archive + self.from_older_copy + self.emptied > 0
+    }
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 /// A spread that `placement.spread = auto` has announced or begun.
@@ -193,6 +207,9 @@ pub(super) struct Incident {
     pub runs: Vec<(u64, u64)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<SpreadNotice>,
+    /// The first shards that have or may have lost writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lossy_shards: Vec<RangeId>,
 }
 
 impl Incident {

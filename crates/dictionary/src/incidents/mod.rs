@@ -63,6 +63,9 @@ const FLAPPING_MS: u64 = 10 * 60_000;
 /// Moves and planned changes that follow an incident's last step within this time continue it.
 const CONTINUES_MS: u64 = 30_000;
 
+/// An incident names this many shards that have lost writes.
+const MAX_NAMED_SHARDS: usize = 32;
+
 /// The most bytes kept of each kind: about 200 failures and 60 changes of one node each.
 const LIMITS: [(Kind, usize); 2] = [(Kind::Failure, 128 << 10), (Kind::Change, 32 << 10)];
 
@@ -268,7 +271,13 @@ impl Incidents {
                 Some(trigger) => self.begin(step, trigger, evidence, |_| {}),
                 None => self.on_move(step),
             },
-            Cause::Recalled { from, lost } => {
+            Cause::Recalled { is_intact: true, .. } => {
+                let index = self.on_recovery(step);
+                self.edit(index).losses.intact += ranges;
+                index
+            }
+            Cause::Recalled { damaged, .. } if !damaged.is_empty() => self.on_loss(step, |it| &mut it.from_older_copy),
+            Cause::Recalled { from, lost, .. } => {
                 let is_archived = lost.contains(from) || step.dictionary.member(*from).is_some_and(|it| it.node.shares);
                 self.on_loss(step, |it| if is_archived { &mut it.from_archive } else { &mut it.from_older_copy })
             }
@@ -308,11 +317,21 @@ impl Incidents {
         continued.unwrap_or_else(|| self.begin_rebalance(step, ""))
     }
 
-    fn on_loss(&mut self, step: Step<'_>, counter: impl FnOnce(&mut Losses) -> &mut usize) -> usize {
+    fn on_recovery(&mut self, step: Step<'_>) -> usize {
         let continued = self.exposed().or_else(|| self.continued(CONTINUES_MS, step.now_ms));
         let failure = continued.filter(|index| self.all[*index].is_failure());
-        let index = failure.unwrap_or_else(|| self.begin(step, Trigger::Restarted, "", |_| {}));
-        *counter(&mut self.edit(index).losses) += step.event.ranges.len();
+        failure.unwrap_or_else(|| self.begin(step, Trigger::Restarted, "", |_| {}))
+    }
+
+    fn on_loss(&mut self, step: Step<'_>, counter: impl FnOnce(&mut Losses) -> &mut usize) -> usize {
+        let index = self.on_recovery(step);
+        let incident = self.edit(index);
+        *counter(&mut incident.losses) += step.event.ranges.len();
+        let shards = &mut incident.lossy_shards;
+        shards.extend(step.event.ranges.iter().map(|range| step.dictionary.shard_of(*range).first_range()));
+        shards.sort_unstable();
+        shards.dedup();
+        shards.truncate(MAX_NAMED_SHARDS + 1);
         index
     }
 

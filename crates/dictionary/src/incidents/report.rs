@@ -226,9 +226,9 @@ impl<'a> Reporter<'a> {
         IncidentList { recording: self.published.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS, incidents }
     }
 
-    /// The flushes and the failures that have lost data, if they are open or have ended recently.
+    /// The flushes and the recoveries, if they are open or have ended recently.
     pub fn recent_losses(&self) -> Vec<IncidentStatus> {
-        let failures = self.recorded().filter(|incident| data(incident) == Data::Lost);
+        let failures = self.recorded().filter(|incident| incident.losses != Losses::default());
         let flushes = self.disturbances().filter(|incident| incident.flush.is_some());
         let mut losses: Vec<_> = failures.map(|incident| self.status(incident)).chain(flushes).collect();
         losses.retain(|it| it.ended_ms.is_none_or(|ended_ms| self.now.wall_ms.abs_diff(ended_ms) < RECENT_MS));
@@ -350,7 +350,7 @@ impl<'a> Reporter<'a> {
 }
 
 fn data(incident: &Incident) -> Data {
-    let Losses { from_archive, from_older_copy, emptied } = incident.losses;
+    let Losses { from_archive, from_older_copy, emptied, .. } = incident.losses;
     if from_older_copy + emptied > 0 {
         Data::Lost
     } else if from_archive > 0 {

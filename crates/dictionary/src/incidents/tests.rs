@@ -307,8 +307,8 @@ fn an_outage_that_no_commander_can_record_is_shown_as_open() {
 fn a_restart_of_all_nodes_tells_what_the_ranges_continued_from() {
     let lost = || vec![NodeId(1), NodeId(2)];
     let causes = [
-        (Cause::Recalled { from: NodeId(1), lost: lost() }, Data::MaybeLost),
-        (Cause::BegunAnew { from: None, lost: lost() }, Data::Lost),
+        (Cause::Recalled { from: NodeId(1), lost: lost(), damaged: Vec::new(), is_intact: false }, Data::MaybeLost),
+        (Cause::BegunAnew { from: None, lost: lost(), damaged: Vec::new() }, Data::Lost),
     ];
     for (cause, data) in causes {
         let mut mesh = Mesh::new();

@@ -208,12 +208,24 @@ pub(super) fn data(data: Data, incident: &Incident, dictionary: &Dictionary) -> 
     }
     let parts = [
         (losses.emptied, "recreated empty: their keys are lost."),
-        (losses.from_older_copy, "continued from an older copy: later writes are lost."),
-        (losses.from_archive, "loaded from the archive: any writes that had not reached it are lost."),
+        (losses.from_older_copy, "continued from an older or incomplete copy: the writes that it lacks are lost."),
+        (
+            losses.from_archive,
+            "loaded from the archive: writes of the last archive.window before the failure may be lost, or of longer if a disk was behind.",
+        ),
     ];
     let parts = parts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{} {what}", ranges(*count)));
-    let otherwise = if data == Data::Unknown { "Not known until every range has a head." } else { "No data was lost." };
-    sentences(parts.collect(), otherwise)
+    let mut named: Vec<String> = incident.lossy_shards.iter().map(ToString::to_string).collect();
+    if let Some(last) = named.get_mut(super::MAX_NAMED_SHARDS) {
+        *last = "and more".into();
+    }
+    let shards = (!named.is_empty()).then(|| format!("Shards: {}.", named.join(", ")));
+    let otherwise = match data {
+        Data::Unknown => "Not known until every range has a head.",
+        _ if losses.intact > 0 => "The ranges were recovered from their archives, and nothing was lost.",
+        _ => "No data was lost.",
+    };
+    sentences(parts.chain(shards).collect(), otherwise)
 }
 
 /// One clause for each distinct phrase, with the names of the subjects that have it.

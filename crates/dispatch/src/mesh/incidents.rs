@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::{Clearance, View, describe, text};
 use keyval_dictionary::backups::describe_time;
-use keyval_dictionary::incidents::{IncidentDetails, IncidentList, IncidentStatus, Reporter};
+use keyval_dictionary::incidents::{Data, IncidentDetails, IncidentList, IncidentStatus, Reporter};
 use keyval_messages::events::EventKind;
 use keyval_messages::node::report::Symptom;
 use keyval_messages::status::Problem;
@@ -27,7 +27,7 @@ pub(super) fn details(view: &View<'_>, id: &[u8]) -> Result<IncidentDetails, Str
     Ok(details)
 }
 
-/// The flushes and the failures that have lost data, if they are open or have ended recently.
+/// The flushes and the recoveries, if they are open or have ended recently.
 pub fn recent_losses(view: &View<'_>) -> Vec<IncidentStatus> {
     reporter(view).map(|reporter| reporter.recent_losses()).unwrap_or_default()
 }
@@ -40,7 +40,12 @@ pub(super) fn last_loss_ms(view: &View<'_>) -> Option<u64> {
 /// The `notices` of `MESH STATUS`.
 pub(super) fn notices(view: &View<'_>) -> Vec<Problem> {
     let mut losses = recent_losses(view);
-    losses.sort_by_key(|incident| incident.flush.map(|flush| Reverse(flush.keys)));
+    // A recovery without a loss matters only until the next.
+    let newest = losses.iter().filter(|it| it.flush.is_none()).map(|it| it.id).max();
+    losses.retain(|it| it.flush.is_some() || it.losses.has_loss() || Some(it.id) == newest);
+    losses.sort_by_key(|it| {
+        (it.flush.is_none() && !it.losses.has_loss(), it.flush.map(|flush| Reverse(flush.keys)), Reverse(it.id))
+    });
     let mut notices: Vec<Problem> = losses.iter().take(MAX_NOTICED_LOSSES).map(loss_notice).collect();
     if let Some(dictionary) = view.published.map(|published| &published.dictionary)
         && let Some(deliveries) = dictionary.operations().deliveries()
@@ -65,7 +70,14 @@ fn loss_notice(incident: &IncidentStatus) -> Problem {
     let details = format!("`keyval ctl incidents {id}` has the details.");
     let (code, what, doing) = match incident.flush {
         Some(_) => ("keys-flushed", format!("{time}: {cause} {impact}"), format!("{data_text} {details}")),
-        None => ("data-lost", format!("{time}: {title}. {data_text}"), details),
+        None => {
+            let code = match incident.data {
+                Data::Lost => "data-lost",
+                Data::MaybeLost => "data-maybe-lost",
+                Data::Intact | Data::Unknown => "recovered",
+            };
+            (code, format!("{time}: {title}. {data_text}"), details)
+        }
     };
     Problem { code: code.into(), grave: false, what, doing }
 }

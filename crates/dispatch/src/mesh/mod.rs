@@ -193,6 +193,8 @@ const HELP: &[&str] = &[
     "    Pause client writes in the whole mesh, optionally with a timeout. Reads continue.",
     "RESUME [BRIEF]",
     "    Resume client writes. With BRIEF, only if the pause has a timeout.",
+    "ACCEPTLOSS",
+    "    Serve the ranges that were damaged in every archive, without their keys.",
     "FOLLOW level:<level>:<range> [<epoch> <sequence> [AFTER <key>|UNTIL <sequence>]]",
     "    Return the next piece of a range and the writes since a position, as CBOR.",
     "STAMPS",
@@ -310,6 +312,11 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
         (b"PAUSE", [span]) => match text(span).ok().and_then(|span| span.parse().ok()) {
             Some(span) => Answer::Order(Order::Pause { since_ms: view.now.wall_ms, for_ms: Some(span) }),
             None => refusal("ERR value is not an integer or out of range"),
+        },
+        (b"ACCEPTLOSS", []) => match view.published.map(|it| it.dictionary.operations().damaged_ranges()) {
+            Some(ranges) if !ranges.is_empty() => Answer::Order(Order::AcceptLoss(ranges.iter().copied().collect())),
+            Some(_) => refusal("REFUSED no range is damaged"),
+            None => refusal(describe::NO_MESH),
         },
         (b"RESUME", []) => Answer::Order(Order::Resume),
         (b"RESUME", [word]) if word.eq_ignore_ascii_case(b"brief") => Answer::Order(Order::GoOn),

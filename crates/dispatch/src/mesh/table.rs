@@ -168,6 +168,13 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
         Spec { name: "mesh|webhook", arity: 3, since: "0.6.0", summary: "Sends a test post to the webhook.", ..ORDER },
         Spec { name: "mesh|pause", arity: -2, summary: "Pauses client writes. Reads continue.", ..ORDER },
         Spec { name: "mesh|resume", arity: -2, summary: "Resumes client writes.", ..ORDER },
+        Spec {
+            name: "mesh|acceptloss",
+            arity: 2,
+            since: "0.8.0",
+            summary: "Serves the damaged ranges, without their keys.",
+            ..ORDER
+        },
         Spec { name: "mesh|help", arity: 2, summary: "Lists the subcommands.", ..QUERY },
     ],
     ..QUERY

@@ -9,7 +9,7 @@ const LAYERS: &[&str] = &[
     // The data engine's modules, which the crate root re-exports.
     "errors", "glob",
     // Plain data.
-    "state", "measurements", "view", "figures", "action", "work", "spec",
+    "state", "measurements", "view", "figures", "replica_wait", "action", "work", "spec",
     // What the families share.
     "help", "modules", "fan_out", "permissions", "clearance",
     // Routing.

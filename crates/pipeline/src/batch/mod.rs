@@ -13,14 +13,14 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use keyval_dispatch::acl::KeyFilter;
 use keyval_dispatch::key_walk::{KeyWalk, Step};
-use keyval_dispatch::{Merge, Spec, errors, transaction};
+use keyval_dispatch::{Merge, errors, transaction};
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::signal::error_text;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::batch::MAX_BATCH_COMMANDS;
-use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
 use keyval_resp::{self as resp, Protocol};
@@ -86,8 +86,8 @@ enum State {
     Encoded(Bytes),
     /// The reply is partly written. `Batch::large_reply` holds the rest.
     Begun,
-    /// A connection command that the session runs once the replies before it are written.
-    Deferred(&'static Spec, Vec<Bytes>),
+    /// A command that the session answers once the replies before it are written.
+    Deferred,
     /// A transaction command, such as `EXEC`, whose reply from the head goes to the session for more processing, not to the client.
     Intercepted(Box<transaction::Continuation>, Option<Reply>),
     /// The command waits for one reply, from a range or from another actor.
@@ -120,7 +120,7 @@ enum Continuation {
 impl Slot {
     /// Whether the command still waits for its reply.
     fn is_open(&self) -> bool {
-        matches!(self.state, State::Waiting | State::Many { .. } | State::Deferred(..) | State::Intercepted(..))
+        matches!(self.state, State::Waiting | State::Many { .. } | State::Deferred | State::Intercepted(..))
     }
 }
 
@@ -262,7 +262,7 @@ impl Batch {
             State::Ready(reply) => reply.bulk_bytes(),
             State::Encoded(bytes) => bytes.len(),
             State::Many { replies, .. } => replies.iter().map(Reply::bulk_bytes).sum(),
-            State::Begun | State::Waiting | State::Deferred(..) | State::Intercepted(..) => 0,
+            State::Begun | State::Waiting | State::Deferred | State::Intercepted(..) => 0,
         });
         known.sum::<usize>() + self.large_reply.left()
     }
@@ -426,22 +426,15 @@ impl Batch {
         self.is_sealed = true;
     }
 
-    /// Adds a connection command that has to wait for the replies before it, and accepts no more commands until the batch is done.
-    pub fn defer(&mut self, protocol: Protocol, spec: &'static Spec, arguments: CommandArgsVec) {
-        self.slots.push_back(Slot {
-            protocol,
-            write: None,
-            state: State::Deferred(spec, arguments.into_vec()),
-            held: 0,
-        });
+    /// Adds a command that has to wait for the replies before it, and accepts no more commands until the batch is done.
+    pub fn defer(&mut self, protocol: Protocol) {
+        self.slots.push_back(Slot { protocol, write: None, state: State::Deferred, held: 0 });
         self.is_sealed = true;
     }
 
-    /// Takes the connection command that waited for the replies before it, once those are written. The caller must answer it at the
-    /// returned position.
-    pub fn take_deferred(&mut self) -> Option<(usize, &'static Spec, Vec<Bytes>)> {
-        let State::Deferred(spec, arguments) = &mut self.slots.front_mut()?.state else { return None };
-        Some((self.written, *spec, std::mem::take(arguments)))
+    /// Whether the replies before such a command are written, so that the caller must answer it.
+    pub fn is_deferred_due(&self) -> bool {
+        self.slots.front().is_some_and(|slot| matches!(slot.state, State::Deferred))
     }
 
     /// Adds a transaction command for one range, whose reply goes to the session for more processing. Accepts no more commands until
@@ -641,7 +634,7 @@ impl Batch {
                     }
                 }
                 State::Encoded(bytes) => output.extend_from_slice(bytes),
-                State::Waiting | State::Many { .. } | State::Deferred(..) | State::Intercepted(..) => return false,
+                State::Waiting | State::Many { .. } | State::Deferred | State::Intercepted(..) => return false,
             }
             self.held -= slot.held;
             self.slots.pop_front();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use keyval_faults::planted::{self, Bug};
 use keyval_types::{Instant, RangeId, Sequence};
 
+use super::ring::Ring;
 use crate::limits::Limits;
 
 /// Flush early at this size, to bound the size of an archive record.
@@ -17,7 +18,7 @@ pub enum Archiving {
     /// There is no archive.
     #[default]
     Off,
-    /// Write-behind: changes are batched for this long, and replies do not wait.
+    /// Write-behind: changes are batched for this long, and replies wait only for the ring.
     Behind(Duration),
     /// Write-through: changes are archived at once, and the reply waits until they are durable.
     Through,
@@ -42,6 +43,8 @@ impl Archiving {
 /// A store's changes that are not durable yet: those still being batched, and those handed to the archive.
 #[derive(Clone, Debug, Default)]
 pub struct ArchiveQueue {
+    /// The writes that the kernel has, or is about to get.
+    pub ring: Ring,
     /// The shards that have changed since the last flush.
     changed: Vec<RangeId>,
     /// The ranges that were dropped since the last flush.
@@ -50,7 +53,7 @@ pub struct ArchiveQueue {
     unflushed_bytes: usize,
     /// When the next flush is due.
     due: Option<Instant>,
-    /// Whether an acknowledgement waits for the next flush, although the archive is write-behind.
+    /// Whether an acknowledgement waits for the next flush.
     is_awaited: bool,
     /// The batches that the archive has not confirmed, oldest first.
     in_flight: VecDeque<PendingAppend>,
@@ -75,6 +78,8 @@ struct PendingAppend {
     /// The number of key changes up to and including these records.
     changes: u64,
     copies: Vec<(RangeId, ArchivedUpTo)>,
+    /// The frames of the ring before this position have no later writes than these records.
+    ring_position: u64,
 }
 
 /// How far an archive record reaches: the id of the replica's copy, and the last write included.
@@ -82,6 +87,7 @@ struct PendingAppend {
 pub struct ArchivedUpTo {
     pub(super) copy: u64,
     pub(super) sequence: Sequence,
+    pub(super) is_whole: bool,
 }
 
 impl ArchiveQueue {
@@ -157,7 +163,7 @@ impl ArchiveQueue {
 
     /// Like [`ArchiveQueue::flush_now`], for a write whose acknowledgement waits.
     pub fn flush_awaited(&mut self, now: Instant) {
-        self.is_awaited = true;
+        self.is_awaited |= self.due.is_some();
         self.flush_now(now);
     }
 
@@ -183,7 +189,14 @@ impl ArchiveQueue {
         self.last += 1;
         let bytes = std::mem::take(&mut self.unflushed_bytes) + snapshot_bytes;
         self.in_flight_bytes += bytes;
-        self.in_flight.push_back(PendingAppend { number: self.last, bytes, changes: self.changes, copies });
+        let ring_position = self.ring.on_flush();
+        self.in_flight.push_back(PendingAppend {
+            number: self.last,
+            bytes,
+            changes: self.changes,
+            copies,
+            ring_position,
+        });
         self.last
     }
 
@@ -193,6 +206,7 @@ impl ArchiveQueue {
         while let Some(batch) = self.in_flight.pop_front_if(|batch| batch.number <= number) {
             self.in_flight_bytes -= batch.bytes;
             self.archived_changes = batch.changes;
+            self.ring.free(batch.ring_position);
             copies.extend(batch.copies);
         }
         copies

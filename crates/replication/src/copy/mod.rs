@@ -13,7 +13,7 @@
 mod old;
 
 use keyval_messages::ownership::{MemberState, Replica};
-use keyval_types::{Epoch, RangeId, Stamp};
+use keyval_types::{Epoch, NodeId, RangeId, Stamp};
 
 pub(crate) use self::old::{Keys, OldCopy};
 use crate::context::Environment;
@@ -41,7 +41,7 @@ pub(crate) enum Inexact {
     BeforeSeals,
     /// Some ranges are missing.
     Incomplete,
-    /// Some ranges are from a full copy that has not finished, and are newer than the others.
+    /// Some ranges are from a full copy that has not finished, or from another archive.
     PartlyReplaced,
 }
 
@@ -114,14 +114,17 @@ impl CopyState {
 
     /// The stamp by which the commander ranks this copy or the old one in a recovery (guard S6), if
     /// either is valid. The copy is then kept, since the commander may restart the shard from it.
-    pub(crate) fn offer(&mut self, membership: &Membership, log: &Log) -> Option<Stamp> {
+    pub(crate) fn offer(&mut self, membership: &Membership, log: &Log, me: NodeId) -> Option<Stamp> {
         let last = self.last_complete_write(log);
         if !self.is_whole && !self.has_old() || membership.chain().predates_reset(last) {
             return None;
         }
         self.retain_in(membership.epoch());
         let has_all = log.ranges().iter().all(|range| self.keeps(log, *range));
-        Some(if has_all { last } else { membership.incomplete_stamp() })
+        // A replica that has served has ranges from different instants only if it has salvaged some (guard D5).
+        let has_served = membership.chain().serving().any(|replica| replica.node == me);
+        let is_mixed = has_served && self.inexact == Some(Inexact::PartlyReplaced);
+        Some(if has_all && !is_mixed { last } else { membership.incomplete_stamp() })
     }
 
     /// Whether a copy loaded from the archive may still be needed: the chain lists this node or is under-replicated, or this node has just

@@ -253,6 +253,12 @@ impl Downstream {
         ((successor.serves() || is_bound) && !planted::is(Bug::EarlyAck)).then_some(successor.acked())
     }
 
+    /// The last write that the successor and all after it have synced, if the commit point depends on the successor.
+    #[inline]
+    pub(crate) fn awaited_sync(&self) -> Option<Sequence> {
+        self.successor.as_ref().filter(|_| self.waits_for_successor()).map(Successor::durably_acked)
+    }
+
     /// Whether all serving replicas after this one have acknowledged a write in this epoch.
     pub(crate) fn have_all_acked(&self, sequence: Sequence) -> bool {
         let serving = self.successor.as_ref().filter(|successor| successor.serves());

@@ -77,7 +77,7 @@ struct Acks {
     /// Whether it has acknowledged anything, which shows that its copy is complete.
     has_any: bool,
     last: Sequence,
-    /// The last write that it has reported as durable, as far as its archive mode requires that.
+    /// The last write that it has reported as synced, by itself and by the replicas after it.
     durable: Sequence,
 }
 
@@ -171,7 +171,7 @@ impl Successor {
         self.acks.has_any && self.acks.last >= sequence
     }
 
-    /// The last write that counts toward a joiner's promotion.
+    /// The last acknowledged write that is synced. Only that counts toward a joiner's promotion.
     pub fn durably_acked(&self) -> Sequence {
         self.acks.last.min(self.acks.durable)
     }

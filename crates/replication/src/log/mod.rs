@@ -25,6 +25,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use keyval_dictionary::Shard;
+use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChangeRef, ReplicatedCommand};
 use keyval_messages::writes::{Ending, Target, WriteRef, Writes};
@@ -58,6 +59,8 @@ pub struct Log {
     backlog: Backlog,
     age: BacklogAge,
     ranges: RangeMap<RangeLog>,
+    /// The range of the last entry, unless the copy was loaded or replaced since.
+    last_range: RangeId,
     /// The approximate cost of a full copy in bytes, and the last write when it was computed.
     copy_size: (usize, Sequence),
     /// The newest version of the table of key groups that the head of this epoch has sent down the chain. Zero at the head.
@@ -98,6 +101,8 @@ pub(crate) struct WriteSummary {
     /// The total length of their keys and values.
     pub data_bytes: usize,
     pub has_clear: bool,
+    /// Whether a change concerns the records of cross-range transactions.
+    pub has_ledger: bool,
 }
 
 /// The writes after `clean` up to `applied`, which a successor may still need.
@@ -186,6 +191,27 @@ impl Log {
         self.ranges[range].stamp
     }
 
+    /// A range with the highest stamp, and that stamp.
+    #[inline]
+    pub(crate) fn newest_range(&self) -> (RangeId, Stamp) {
+        if self.ranges.get(self.last_range).is_some_and(|log| log.stamp == self.applied) {
+            return (self.last_range, self.applied);
+        }
+        let stamps = self.ranges.iter().map(|(range, log)| (range, log.stamp));
+        stamps.max_by_key(|(_, stamp)| *stamp).expect("a shard has a range")
+    }
+
+    /// Whether the entry that follows `previous` changes the stamps of all ranges.
+    ///
+    /// The first entry of an epoch does (guard S8). So the newest copies of single ranges, from
+    /// whichever archives, are all from one head's history, and have each write to several ranges
+    /// whole or not at all.
+    #[inline]
+    pub(crate) fn concerns_all(&self, previous: Stamp, stamp: Stamp, target: Target) -> bool {
+        let is_first = previous.epoch != stamp.epoch || previous == self.base;
+        is_first && self.ranges.len() > 1 || target.ending == Ending::Seal
+    }
+
     /// Whether the copy lacks a range, because the archive had no intact copy of it.
     #[inline]
     pub(crate) fn is_missing(&self, range: RangeId) -> bool {
@@ -239,8 +265,18 @@ impl Log {
     #[cfg(feature = "test-util")]
     pub(crate) fn model_state(&self) -> String {
         // The model has one range, no key groups, and no idle time.
-        let Self { applied, clean, dirty, backlog, base: _, age: _, ranges: _, copy_size: _, head_groups_version: _ } =
-            self;
+        let Self {
+            applied,
+            clean,
+            dirty,
+            backlog,
+            base: _,
+            age: _,
+            ranges: _,
+            last_range: _,
+            copy_size: _,
+            head_groups_version: _,
+        } = self;
         format!("{applied:?}{clean:?}{dirty:?}{backlog:?}")
     }
 }
@@ -260,6 +296,7 @@ impl Log {
             summary.changes += 1;
             summary.data_bytes += change.data_bytes();
             summary.has_clear |= matches!(change, ChangeRef::Clear);
+            summary.has_ledger |= change.is_element() && Ledger::changed_by(change).is_some();
             if serves {
                 self.dirty.note(sequence, change);
             }
@@ -269,10 +306,6 @@ impl Log {
 
     /// Updates the ranges' stamps for the entry that follows `previous`. Returns whether that has
     /// changed all of them.
-    ///
-    /// The first entry of an epoch concerns every range (guard S8). So the newest copies of single
-    /// ranges, from whichever archives, are all from one head's history, and have each write to
-    /// several ranges whole or not at all.
     #[inline]
     pub(crate) fn stamp_ranges(&mut self, previous: Stamp, stamp: Stamp, target: Target) -> bool {
         if target.ending != Ending::Seal {
@@ -280,8 +313,8 @@ impl Log {
             log.stamp = stamp;
             log.last_write = stamp;
         }
-        let is_first = previous.epoch != stamp.epoch || previous == self.base;
-        let concerns_all = is_first && self.ranges.len() > 1 || target.ending == Ending::Seal;
+        self.last_range = target.range;
+        let concerns_all = self.concerns_all(previous, stamp, target);
         if concerns_all {
             self.ranges.values_mut().iter_mut().for_each(|log| log.stamp = stamp);
         }
@@ -397,6 +430,7 @@ impl Log {
             dirty: Dirty::default(),
             backlog: Backlog::new(ShardId::starting_at(ranges.first())),
             age: BacklogAge::default(),
+            last_range: ranges.first(),
             ranges,
             copy_size: (0, Sequence(0)),
             head_groups_version: 0,

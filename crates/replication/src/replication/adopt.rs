@@ -29,8 +29,11 @@ impl Replication {
         self.resolve_inexact_copy(dataset, ctx);
         self.authority.begin_epoch(&self.membership, &before, promises, ctx);
         self.log.begin_epoch();
-        self.archive.begin_epoch(dataset, ctx.env());
         self.connect_neighbours(dataset, before.chain.generation == chain.generation, ctx);
+        if self.is_last_copy(ctx.env()) {
+            let now = ctx.instant();
+            ctx.resources_mut().archive.flush_now(now);
+        }
         if planted::is(Bug::HeadIsClean) && self.is_head() {
             self.log.commit_unreplicated();
         }

@@ -1,11 +1,10 @@
 //! Hands a replica's changes to its archive, except those of ranges whose old keys the archive keeps.
 
-use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::pool::Pool;
 use keyval_messages::writes::{Ending, Target, WriteRef};
-use keyval_types::{RangeId, Sequence};
+use keyval_types::{Instant, RangeId, Stamp};
 
 use super::Replication;
 use crate::archive::{ArchivedUpTo, Archiving};
@@ -19,6 +18,7 @@ impl Replication {
     #[inline]
     pub(super) fn archive_write(
         &mut self,
+        stamp: Stamp,
         target: Target,
         write: WriteRef<'_>,
         summary: WriteSummary,
@@ -31,14 +31,11 @@ impl Replication {
         }
         self.archive.push_write(range, write, summary, &mut ctx.resources_mut().archive);
         self.list_range(range, ctx);
-        if ending == Ending::Seal {
-            // Otherwise the new shards could be recovered from different instants (guard S2).
-            if !planted::is(Bug::SealNotDurable) {
-                self.archive.await_write(self.log.next_sequence(), ctx);
-            }
-        } else if (ctx.env().mesh.groups_version() | self.log.head_groups_version()) != 0 {
-            self.archive.await_if_moving(&self.membership, &self.log, range, write, ctx);
+        if ctx.env().limits.archiving == Archiving::Through {
+            let now = ctx.instant();
+            return ctx.resources_mut().archive.flush_awaited(now);
         }
+        self.protect_write(stamp, target, write, summary, ctx);
     }
 
     /// Queues a change that is no write of the log, such as a record of a full copy.
@@ -69,7 +66,7 @@ impl Replication {
         self.archive.list(range, ctx);
         // This joining replica is promoted only once its copy is durable, so flush now. Later writes are flushed on the usual schedule.
         let awaits_promotion = !self.serves() && self.copy.is_whole() && self.upstream.predecessor().is_some();
-        if awaits_promotion && !self.archive.was_up_to_date() {
+        if awaits_promotion && !self.durability.was_up_to_date() {
             let now = ctx.instant();
             ctx.resources_mut().archive.flush_now(now);
         }
@@ -81,7 +78,7 @@ impl Replication {
             return;
         }
         self.copy.release_archive(range);
-        self.archive.begin_copy(&mut ctx.resources_mut().archive);
+        self.durability.begin_copy(&mut ctx.resources_mut().archive);
         self.archive_change(range, ChangeRef::Clear, ctx);
         dataset.keyspace(range).for_each_record(|record| self.archive_change(range, record, ctx));
     }
@@ -91,27 +88,18 @@ impl Replication {
     pub fn take_archive_records(
         &mut self,
         dataset: &impl Dataset,
+        now: Instant,
         limits: &Limits,
         pool: &mut Pool,
         records: &mut Vec<Record>,
     ) -> Option<(ArchivedUpTo, usize)> {
-        self.archive.take_records((&self.membership, &self.log, &self.copy), dataset, limits, pool, records)
+        let parts = (&self.membership, &self.log, &self.copy);
+        let snapshot_bytes = self.archive.take_records(parts, dataset, limits, pool, records)?;
+        Some((self.durability.on_flush(self.applied().sequence, self.copy.is_whole(), now), snapshot_bytes))
     }
 
-    /// Records that the archive has synced this replica's writes up to `position`. Returns whether a client's reply, or this replica's
-    /// promotion to serving, may have waited for that.
-    pub fn on_archived(&mut self, position: ArchivedUpTo, limits: &Limits) -> bool {
-        let was_awaited =
-            limits.archiving == Archiving::Through || !self.serves() || self.archive.last_awaited().is_some();
-        self.archive.on_archived(position, self.copy.is_whole().then_some(self.applied().sequence));
-        was_awaited
-    }
-
-    /// Whether the last write can become clean before it is durable on all replicas. The head does not know how far the other archives
-    /// are, and the range may restart from any of them (guard G27). While keys move, a write without changes closes that gap.
-    pub fn may_commit_before_durable(&self, limits: &Limits) -> bool {
-        let last = self.applied().sequence;
-        let is_durable = last == Sequence(0) || self.downstream.successor().is_none() && self.archive.durable() >= last;
-        matches!(limits.archiving, Archiving::Behind(_)) && !is_durable && self.archive.last_awaited() != Some(last)
+    /// Records that the archive has synced this replica's writes up to `position`.
+    pub fn on_archived(&mut self, position: ArchivedUpTo) {
+        self.durability.on_archived(position, self.applied().sequence);
     }
 }

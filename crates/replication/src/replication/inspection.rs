@@ -99,7 +99,18 @@ impl Replication {
     #[cfg(feature = "test-util")]
     pub fn model_state<T: std::fmt::Debug>(&self, env: &Environment, ahead: impl Fn(Instant) -> T) -> String {
         // The model has no archive and no numbered writes.
-        let Self { membership, log, authority, copy, downstream, upstream, replies: _, followers, archive: _ } = self;
+        let Self {
+            membership,
+            log,
+            authority,
+            copy,
+            downstream,
+            upstream,
+            replies: _,
+            followers,
+            archive: _,
+            durability: _,
+        } = self;
         format!(
             "{}{}{}{copy:?}{downstream:?}{upstream:?}{followers:?}",
             membership.model_state(),

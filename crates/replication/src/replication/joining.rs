@@ -277,7 +277,7 @@ impl Replication {
         self.copy.reset();
         self.log.reset();
         self.upstream.on_copy_reset();
-        self.archive.reset(&mut ctx.resources_mut().archive);
+        self.durability.reset(&mut ctx.resources_mut().archive);
         self.replies.clear(&mut ctx.resources_mut().replies);
     }
 

@@ -2,6 +2,7 @@
 
 mod adopt;
 mod archiving;
+mod durability;
 mod followers;
 mod frames;
 mod handover;
@@ -12,6 +13,7 @@ mod recovery;
 mod regroup;
 mod replies;
 mod rewind;
+mod salvage;
 mod trim;
 mod verify;
 mod write;
@@ -23,8 +25,9 @@ use keyval_dictionary::Shard;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, Instant, RangeId, Sequence, ShardId, Stamp};
 
+pub use self::durability::MAX_UNSYNCED_AGE;
 pub use self::inspection::{Progress, ReplicaSnapshot};
-use crate::archive::ArchiveState;
+use crate::archive::{ArchiveState, Durability};
 use crate::authority::Authority;
 use crate::context::Context;
 use crate::copy::CopyState;
@@ -50,6 +53,7 @@ pub struct Replication {
     replies: ReplyLog,
     followers: Followers,
     archive: ArchiveState,
+    durability: Durability,
 }
 
 impl Replication {
@@ -65,6 +69,7 @@ impl Replication {
             upstream: Upstream::default(),
             replies: ReplyLog::default(),
             followers: Followers::default(),
+            durability: Durability::default(),
         }
     }
 

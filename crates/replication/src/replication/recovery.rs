@@ -5,7 +5,7 @@ use keyval_dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::ownership::Chain;
-use keyval_types::{Epoch, RangeId, Stamp};
+use keyval_types::{Epoch, NodeId, RangeId, Stamp};
 
 use super::Replication;
 use crate::archive::Archiving;
@@ -25,7 +25,7 @@ impl Replication {
         replica.log.begin_range_at(range, archived.applied);
         replica.resume_from_ranges();
         replica.copy.on_loaded();
-        replica.archive.assume_durable(archived.applied.sequence);
+        replica.durability.assume_durable(archived.applied.sequence);
         replica
     }
 
@@ -52,7 +52,7 @@ impl Replication {
         // Messages of a full copy from the failed predecessor may still be in flight. They belong to the dropped copy, and must be
         // ignored.
         self.upstream.disconnect();
-        self.archive.forget_awaited();
+        self.durability.reset(&mut ctx.resources_mut().archive);
         self.replies.clear(&mut ctx.resources_mut().replies);
         for (range, archived, keyspace) in copies {
             ctx.discard(std::mem::take(dataset.keyspace_mut(range)));
@@ -69,8 +69,8 @@ impl Replication {
     }
 
     /// The last write of this copy or the old one, if it is valid. Also keeps the copy, since the commander may restart the range from it.
-    pub fn offer_copy(&mut self) -> Option<Stamp> {
-        self.copy.offer(&self.membership, &self.log)
+    pub fn offer_copy(&mut self, me: NodeId) -> Option<Stamp> {
+        self.copy.offer(&self.membership, &self.log, me)
     }
 
     /// Keeps this copy, even outside the chain, for as long as the range stays in `epoch`.

@@ -25,6 +25,7 @@ use keyval_messages::ownership::Chain;
 use keyval_types::{RangeId, ShardId, Stamp};
 
 use super::Replication;
+use crate::archive::Durability;
 use crate::context::{Context, Resources};
 use crate::copy::CopyState;
 use crate::dataset::Dataset;
@@ -61,6 +62,7 @@ impl Replication {
                 replies,
                 followers: self.followers.without_mirror(),
                 archive,
+                durability: Durability::default(),
             }
         };
         self.log
@@ -97,7 +99,7 @@ impl Replication {
         }
         fragments.retain(|fragment| fragment.copy.is_whole());
         let mut assembled = Self { copy: CopyState::with_unloaded(unloaded), ..Self::new(shard.clone()) };
-        assembled.archive.begin_copy(&mut ctx.resources_mut().archive);
+        assembled.durability.begin_copy(&mut ctx.resources_mut().archive);
         let Some(newest) = fragments.iter().max_by_key(|fragment| fragment.epoch()) else {
             // The archive may still have an older copy.
             shard.ranges().iter().for_each(|range| assembled.archive_change(*range, ChangeRef::Clear, ctx));
@@ -117,7 +119,7 @@ impl Replication {
         let continued_role = role.filter(|_| were_sealed && !assembled.copy.is_inexact());
         let applied = assembled.applied().sequence;
         if continued_role.is_some() || is_archived {
-            assembled.archive.assume_durable(applied);
+            assembled.durability.assume_durable(applied);
         } else if !assembled.copy.is_inexact() {
             assembled.schedule_flush(ctx);
         }
@@ -156,6 +158,7 @@ impl Replication {
         }
         let stamp =
             Stamp { epoch: self.epoch(), sequence: self.applied().sequence.max(self.log.base().sequence).next() };
+        self.durability.begin_copy(&mut ctx.resources_mut().archive);
         for range in self.ranges().to_vec() {
             if self.log.is_missing(range) {
                 self.archive_change(range, ChangeRef::Clear, ctx);

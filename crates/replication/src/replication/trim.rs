@@ -32,9 +32,9 @@ impl Replication {
         if !self.is_head()
             && self.authority.is_clean_frozen(ctx.instant())
             && self.log.backlog().bytes() > most
-            && self.acked_downstream(limits) > clean
+            && self.acked_downstream(ctx.env()) > clean
         {
-            clean = self.acked_downstream(limits);
+            clean = self.acked_downstream(ctx.env());
             self.log.forget_dirty_keys();
         }
         let bytes = bytes.min(self.useful_backlog_bytes(dataset, ctx));

@@ -10,7 +10,6 @@ use super::Replication;
 use crate::archive::Archiving;
 use crate::context::{Context, Environment};
 use crate::dataset::Dataset;
-use crate::limits::Limits;
 use crate::log::WriteSummary;
 
 /// Admitting a command.
@@ -105,7 +104,7 @@ impl Replication {
             true => WriteSummary::default(),
             false => self.log.note_changes(stamp.sequence, write, self.serves()),
         };
-        self.archive_write(target, write, summary, ctx);
+        self.archive_write(stamp, target, write, summary, ctx);
         if self.log.stamp_ranges(previous, stamp, target) {
             self.schedule_flush(ctx);
         }
@@ -162,7 +161,7 @@ impl Replication {
         if !self.downstream.waits_for_successor() && !self.may_acknowledge(ctx) {
             return;
         }
-        let clean = self.acked_downstream(&ctx.env().limits);
+        let clean = self.acked_downstream(ctx.env());
         if clean > self.clean() {
             self.log.commit(clean);
             // Until now a replica could return the values from before these writes (guard T16).
@@ -174,9 +173,9 @@ impl Replication {
 
     /// The last write that this replica and all after it are known to have, from their acknowledgements in this epoch.
     #[inline]
-    pub(super) fn acked_downstream(&self, limits: &Limits) -> Sequence {
+    pub(super) fn acked_downstream(&self, env: &Environment) -> Sequence {
         let behind = self.downstream.awaited_ack().unwrap_or(self.applied().sequence);
-        behind.min(self.archive.ack_limit(limits))
+        behind.min(self.ack_limit(env))
     }
 
     pub(super) fn may_acknowledge(&mut self, ctx: &impl Context) -> bool {
@@ -191,9 +190,8 @@ impl Replication {
         if !self.upstream.is_synced() || self.has_backpressure(ctx) {
             return;
         }
-        let limits = &ctx.env().limits;
-        let sequence = self.acked_downstream(limits);
-        let durable = self.archive.promotion_limit(&self.membership, limits).min(sequence);
+        let sequence = self.acked_downstream(ctx.env());
+        let durable = self.synced(ctx.env()).min(sequence);
         self.upstream.acknowledge(&self.membership, &self.log, (sequence, durable), ctx);
     }
 

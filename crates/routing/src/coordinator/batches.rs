@@ -9,6 +9,7 @@ use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
 use keyval_types::{Instant, RangeId, ShardId};
 
+use super::cleanup::Task;
 use super::commit::CommitStep;
 use super::links::Recipient;
 
@@ -94,13 +95,12 @@ impl Batches {
         recipient: Recipient,
         fill: impl FnOnce(&mut BytesMut),
     ) {
-        let batch = self.open.entry((kind, shard)).or_insert_with(|| {
-            let mut batch = CommitBatch::new(kind, range);
-            if let Some(decisions) = self.forgettable.get_mut(&shard).filter(|_| kind == BatchKind::Resolve) {
-                batch.forget(decisions.drain(..));
-            }
-            batch
-        });
+        let batch = self.open.entry((kind, shard)).or_insert_with(|| CommitBatch::new(kind, range));
+        // A probe for durability writes nothing, so a deletion beside it would cost a write and a sync.
+        let is_write = kind == BatchKind::Resolve && !matches!(recipient, Recipient::Cleanup(Task::Confirm { .. }));
+        if is_write && let Some(decisions) = self.forgettable.get_mut(&shard) {
+            batch.forget(decisions.drain(..));
+        }
         batch.add(recipient, fill);
         self.is_full |= batch.payload.len() >= MAX_BYTES;
     }

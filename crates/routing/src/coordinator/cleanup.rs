@@ -3,6 +3,12 @@
 //! A coordinator does this for its own transactions after it has replied, and for the overdue records that the heads of its node
 //! report. Every step is idempotent. What is left over becomes overdue, and so is tried again.
 //!
+//! # Durability
+//!
+//! A power cut may take an intent that was replicated but not synced. So a coordinator first *probes* the anchors of a committed
+//! transaction, which reply once their intents are durable, and applies nothing before all have (guard D3). If one fails to confirm
+//! its intent, recovery takes over.
+//!
 //! # Recovery
 //!
 //! A head with an overdue intent asks the intent's parent: any range its anchor, and an anchor the primary range. It follows a parent
@@ -25,6 +31,8 @@ use super::parts::Parts;
 /// The cleanup request that a verdict belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Task {
+    /// Probes an anchor for the [`Confirmation`] with this number. The second try is a request of its own.
+    Confirm { number: u64, anchor: RangeId, is_retry: bool },
     /// Applies or drops the intents of one part, for the [`Ending`] with this number.
     End(u64),
     /// Asks the parent of an overdue intent.
@@ -37,10 +45,22 @@ pub(super) enum Task {
 
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
+    confirmations: BTreeMap<u64, Confirmation>,
     endings: BTreeMap<u64, Ending>,
     /// The overdue intents, each with its range, whose parent has not answered yet.
     asking: BTreeSet<(AttemptId, RangeId)>,
     recoveries: BTreeMap<AttemptId, Recovery>,
+}
+
+/// A committed transaction whose intents may not be durable yet.
+#[derive(Debug)]
+struct Confirmation {
+    id: AttemptId,
+    parts: Parts,
+    /// The number of the [`Transaction`](super::transaction::Transaction), whose line waits until its keys are free.
+    transaction: u64,
+    outstanding: usize,
+    has_failed: bool,
 }
 
 /// Applies or drops the intents of one attempt, one wave after the other.
@@ -87,15 +107,42 @@ impl Ending {
     }
 }
 
+/// Whether the answer to a probe shows that an anchor's intent is durable, or was applied.
+pub(super) fn is_durable(answer: &Answer) -> bool {
+    matches!(answer, Ok(Verdict::Prepared(_) | Verdict::Committed))
+}
+
 fn parts_of(ranges: Vec<RangeId>, links: &Links) -> Parts {
     Parts::by_shard(ranges.into_iter().map(|range| (range, 0)), |range| links.shard_of(range))
 }
 
 impl Cleanup {
-    /// Has a committed transaction's intents applied, and then its decisions deleted.
-    pub fn apply(&mut self, id: AttemptId, parts: Parts, links: &mut Links) {
-        let deciders = parts.anchors().collect();
-        self.end((id, Action::Apply), parts, deciders, links);
+    /// Has a committed transaction's intents applied once they are durable, and then its decisions deleted.
+    pub fn apply(&mut self, (transaction, id): (u64, AttemptId), parts: Parts, links: &mut Links) {
+        let number = links.next_number();
+        for anchor in parts.anchors() {
+            let recipient = Recipient::Cleanup(Task::Confirm { number, anchor, is_retry: false });
+            links.resolve(Action::Probe, id, &[anchor], recipient);
+        }
+        let outstanding = parts.anchors().len();
+        self.confirmations.insert(number, Confirmation { id, parts, transaction, outstanding, has_failed: false });
+    }
+
+    fn on_confirmed(&mut self, number: u64, answer: &Answer, links: &mut Links) {
+        let confirmation = self.confirmations.get_mut(&number).expect("it stays until its last verdict");
+        confirmation.outstanding -= 1;
+        confirmation.has_failed |= !is_durable(answer);
+        if confirmation.outstanding > 0 {
+            return;
+        }
+        let Confirmation { id, parts, transaction, has_failed, .. } =
+            self.confirmations.remove(&number).expect("it was just found");
+        if !has_failed {
+            let deciders = parts.anchors().collect();
+            self.end((id, Action::Apply), parts, deciders, links);
+        }
+        // The next group of the line follows the `Apply`, and so finds the keys free.
+        links.confirmed.push(transaction);
     }
 
     /// Asks the heads to drop an attempt's locks and intents.
@@ -146,6 +193,11 @@ impl Cleanup {
 
     pub fn on_answer(&mut self, task: Task, answer: Answer, links: &mut Links) {
         match task {
+            Task::Confirm { number, anchor, is_retry: false } if answer == Ok(Verdict::Elsewhere) => {
+                let recipient = Recipient::Cleanup(Task::Confirm { number, anchor, is_retry: true });
+                links.resolve_alone(Action::Probe, self.confirmations[&number].id, anchor, recipient);
+            }
+            Task::Confirm { number, .. } => self.on_confirmed(number, &answer, links),
             Task::End(number) => self.on_ended(number, &answer, links),
             Task::Status { id, range, is_primary } => {
                 self.asking.remove(&(id, range));
@@ -171,7 +223,7 @@ impl Cleanup {
         }
     }
 
-    /// Counts a verdict. The decisions are deleted only when every range has applied its changes on all replicas (guard T14).
+    /// Counts a verdict. The decisions are deleted only when every range has synced its changes on all replicas (guard T14).
     fn on_ended(&mut self, number: u64, answer: &Answer, links: &mut Links) {
         let ending = self.endings.get_mut(&number).expect("it stays until its last verdict");
         if planted::is(Bug::DecisionForgotten) {

@@ -7,7 +7,7 @@
 //!
 //! No decision is written before the reply: the attempt has committed once all its intents exist
 //! (guard T7). The coordinator learns that from the verdicts and answers its clients. `cleanup` then
-//! has the intents applied. If the coordinator dies, any node can find the outcome by asking for
+//! has the intents applied, once they are durable. If the coordinator dies, any node can find the outcome by asking for
 //! the intents, because each lists all parts by their first ranges, the *anchors*.
 //!
 //! ```text
@@ -45,6 +45,7 @@ use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_messages::request::BatchKind;
 use keyval_types::{Address, Database, Instant, RangeId};
 
+use super::cleanup::is_durable;
 use super::links::{Answer, Links, Recipient};
 use super::parts::Parts;
 
@@ -67,6 +68,8 @@ pub(super) enum CommitStep {
     /// The resent prepare of this part, which only fetches the lost verdict from the reply log.
     Recall(usize),
     Cancel,
+    /// Asks an anchor whether its intent is durable, before [`Self::Publish`].
+    Probe,
     /// Applies the intent with the published messages, so that they precede the client's later ones.
     Publish,
 }
@@ -134,6 +137,8 @@ pub(super) struct Commit {
     recalls: usize,
     /// Whether the attempt is known to have committed, and waits only for recalls.
     awaits_results: bool,
+    /// How many anchors have yet to confirm that their intents are durable, before messages are published.
+    unconfirmed: usize,
 }
 
 impl Commit {
@@ -195,6 +200,7 @@ impl Commit {
             loss: None,
             recalls: 0,
             awaits_results: false,
+            unconfirmed: 0,
         }
     }
 
@@ -286,7 +292,9 @@ impl Commit {
                 }
                 if self.awaits_results { self.publish(links) } else { CommitProgress::Waiting }
             }
-            (CommitStep::Publish, _) => CommitProgress::Committed,
+            (CommitStep::Probe, answer) if is_durable(&answer) => self.on_confirmed(links),
+            // After a failed probe, the messages are published whenever their intent is applied.
+            (CommitStep::Probe | CommitStep::Publish, _) => CommitProgress::Committed,
             (_, Ok(Verdict::Committed)) => self.publish(links),
             (_, Ok(Verdict::Aborted)) if age < DOUBT_WINDOW => CommitProgress::Failed(Ok(Verdict::Aborted)),
             (_, Err(_) | Ok(Verdict::Pending)) if age < patience.min(DOUBT_WINDOW) => CommitProgress::InDoubt,
@@ -341,12 +349,26 @@ impl Commit {
         self.awaits_results = self.recalls > 0 && self.content.lacks_results();
         match self.content {
             _ if self.awaits_results => CommitProgress::Recalling,
-            Content::Drafts { publisher: Some(range), .. } => {
-                links.resolve_alone(Action::Apply, self.id, range, self.recipient(CommitStep::Publish));
+            Content::Drafts { publisher: Some(_), .. } => {
+                for anchor in self.parts.anchors() {
+                    links.resolve_alone(Action::Probe, self.id, anchor, self.recipient(CommitStep::Probe));
+                    self.unconfirmed += 1;
+                }
                 CommitProgress::Waiting
             }
             _ => CommitProgress::Committed,
         }
+    }
+
+    /// Publishes the messages once every intent is durable (guard D3).
+    fn on_confirmed(&mut self, links: &mut Links) -> CommitProgress {
+        self.unconfirmed -= 1;
+        if let Content::Drafts { publisher: Some(range), .. } = self.content
+            && self.unconfirmed == 0
+        {
+            links.resolve_alone(Action::Apply, self.id, range, self.recipient(CommitStep::Publish));
+        }
+        CommitProgress::Waiting
     }
 
     /// Asks the heads to drop this attempt's locks and intents.
@@ -357,8 +379,7 @@ impl Commit {
     /// Ends a commit that has succeeded, and has its intents applied. There are no results if recovery
     /// has committed it, and a head's reply was lost and could not be recalled.
     pub fn finish(self, links: &mut Links) -> Option<Vec<Finished>> {
-        // This goes ahead of the next group's requests, so that those find the keys free.
-        links.with_cleanup(|cleanup, links| cleanup.apply(self.id, self.parts, links));
+        links.with_cleanup(|cleanup, links| cleanup.apply((self.transaction, self.id), self.parts, links));
         match self.content {
             _ if self.content.lacks_results() => None,
             Content::Drafts { finished, .. } | Content::Checked { finished, .. } => Some(finished),

@@ -112,6 +112,8 @@ pub(super) struct Links {
     pub effects: Vec<Effect>,
     /// Whether a new transaction was queued while handling the current input, and has yet to be started.
     pub has_queued_transaction: bool,
+    /// The committed transactions that no longer wait for their intents to become durable, and whose lines may go on.
+    pub confirmed: Vec<u64>,
     /// The keys of database 0 that clients have used together across ranges.
     pub evidence: Evidence,
     /// The hits and misses of the snapshots since they were last taken.
@@ -140,6 +142,7 @@ impl Links {
             stacks: Stacks::default(),
             effects: Vec::new(),
             has_queued_transaction: false,
+            confirmed: Vec::new(),
             evidence: Evidence::default(),
             lookups: Lookups::default(),
             fetches: Fetches::default(),

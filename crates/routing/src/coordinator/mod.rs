@@ -95,6 +95,8 @@ pub struct Coordinator {
     /// The running count and the queue of the transactions without scripts (index 0), and of those with scripts (index 1).
     lanes: [Lane; 2],
     lines: Lines,
+    /// The turns of the committed groups whose intents are not durable yet, by their numbers.
+    committed_turns: BTreeMap<u64, Turn>,
     snapshots: Snapshots,
     read_window: ReadWindow,
     source_reads: SourceReads,
@@ -184,6 +186,7 @@ impl Coordinator {
             timers: BTreeSet::new(),
             lanes: Default::default(),
             lines: Lines::default(),
+            committed_turns: BTreeMap::new(),
             snapshots: Snapshots::new(),
             read_window: ReadWindow::default(),
             source_reads: SourceReads::new(),
@@ -428,7 +431,11 @@ impl Coordinator {
                 self.with_transaction(transaction, |it, links| it.on_fetched(answer, links));
             }
             Recipient::Cleanup(task) => {
-                self.links.with_cleanup(|cleanup, links| cleanup.on_answer(task, answer, links))
+                self.links.with_cleanup(|cleanup, links| cleanup.on_answer(task, answer, links));
+                while let Some(number) = self.links.confirmed.pop() {
+                    let turn = self.committed_turns.remove(&number);
+                    self.end_turn(turn, false);
+                }
             }
             Recipient::Snapshot { number, part } => self.on_snapshot_answer(number, part, answer),
             Recipient::Commit { .. } | Recipient::Fetch { .. } | Recipient::Nobody => {}
@@ -561,6 +568,9 @@ impl Coordinator {
         let is_troubled = entry.transaction.is_troubled();
         let mut turn = entry.turn.take_if(|_| is_troubled || entry.transaction.is_over());
         let outcome = entry.transaction.take_outcome();
+        if let Some(turn) = turn.take_if(|_| outcome.has_intents && !is_troubled) {
+            self.committed_turns.insert(number, turn);
+        }
         if entry.transaction.is_over() {
             self.lanes[usize::from(entry.transaction.has_script())].running -= usize::from(!entry.is_queued);
             self.transactions.remove(&number);
@@ -570,6 +580,11 @@ impl Coordinator {
             self.report(member.origin, report);
             self.answer(member, reply);
         }
+        self.end_turn(turn, is_troubled);
+    }
+
+    /// Starts the next group of a line.
+    fn end_turn(&mut self, mut turn: Option<Turn>, is_troubled: bool) {
         while let Some((members, next)) = turn.take().and_then(|turn| self.lines.leave(turn)) {
             // After a failure the whole line starts, so that its groups do not wait out the same failure one after the other.
             let held = if is_troubled { turn.replace(next) } else { Some(next) };

@@ -109,6 +109,8 @@ pub(super) struct Outcome {
     pub replies: Vec<(Member, Reply, Report)>,
     /// The members that must try again, apart from each other.
     pub separated: Vec<Member>,
+    /// Whether the transaction has committed, and keeps its keys locked until its intents are durable.
+    pub has_intents: bool,
 }
 
 #[derive(Debug)]
@@ -509,6 +511,7 @@ impl Transaction {
             links.odds.note_script(&self.members[0].request, true);
         }
         self.report.ranges = commit.ranges() as u32;
+        self.outcome.has_intents = true;
         match commit.finish(links) {
             Some(finished) => self.finish(finished, links),
             None => self.end_all(&lost_results(), Ending::Uncertain),

@@ -100,7 +100,8 @@ fn the_shares_of_the_helm_chart_fit_from_512_mib() {
 #[test]
 fn buffers_scale_with_memory_max() {
     let mebibytes = |max: &str| {
-        let Buffers { unarchived, compaction, peer_queue } = Buffers::of(&load_in(None, "", &[("memory.max", max)]));
+        let Buffers { unarchived, compaction, peer_queue, .. } =
+            Buffers::of(&load_in(None, "", &[("memory.max", max)]));
         [unarchived, compaction, peer_queue].map(|bytes| bytes / MIB)
     };
     assert_eq!(mebibytes("4MiB"), [4, 4, 32]);

@@ -100,7 +100,7 @@ mod tests {
             }
             let chain = Arc::make_mut(&mut agreed.chains[0]);
             chain.generation = chain.generation.next();
-            chain.cause = Cause::BegunAnew { from: None, lost: vec![node] };
+            chain.cause = Cause::BegunAnew { from: None, lost: vec![node], damaged: Vec::new() };
             checker.observe(Time(3), &Fact::Agreed { range, dictionary: &agreed, copies: &[] })
         };
         assert_eq!(run(true, GiveUp::Never), Ok(()));
@@ -126,7 +126,7 @@ mod tests {
             agreed.apply(&Command::Bury { node, incarnation: life, cause: Cause::Expired(node) });
             let chain = Arc::make_mut(&mut agreed.chains[0]);
             chain.generation = chain.generation.next();
-            chain.cause = Cause::BegunAnew { from: None, lost: vec![node] };
+            chain.cause = Cause::BegunAnew { from: None, lost: vec![node], damaged: Vec::new() };
             checker.observe(Time(2), &Fact::Agreed { range, dictionary: &agreed, copies: &[] })
         };
         assert_eq!(run(1, "replication.factor", "2"), Ok(()));

@@ -95,6 +95,10 @@ pub(crate) enum Output {
     ProbeDisk,
     /// Writes to the archive: the worker, the number of the write, and its records.
     Archive(usize, u64, Vec<Record>),
+    /// Writes a frame at an offset of a worker's ring.
+    Ring(usize, u64, Vec<u8>),
+    /// A store of this node is about to get a request of a coordinator.
+    Coordinating(Box<RangeRequest>),
     /// Loads these ranges from the node's archive for a worker's store.
     Recall(usize, Vec<RangeId>),
     /// Looks up these ranges in the shared archive for a worker's store.

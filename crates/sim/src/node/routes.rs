@@ -19,7 +19,7 @@ use keyval_store::{router, store};
 use keyval_types::{NodeId, RangeId};
 
 /// The requests that belong to cross-range transactions, or to cross-range reads without locks.
-fn of_coordinators(requests: &[RangeRequest]) -> impl Iterator<Item = RangeRequest> {
+pub(super) fn of_coordinators(requests: &[RangeRequest]) -> impl Iterator<Item = RangeRequest> {
     let is_own = |request: &&RangeRequest| {
         matches!(request.operation, RangeOperation::Participant(_) | RangeOperation::Batch(..))
     };
@@ -59,8 +59,8 @@ impl Node {
             store::Effect::Vouched { id, ranges } => {
                 self.post(NodeInput::Ownership(ownership::Input::Vouched { id, ranges }));
             }
-            store::Effect::Recollected { id, copies } => {
-                self.post(NodeInput::Ownership(ownership::Input::Recollected { id, copies }));
+            store::Effect::Recollected { id, copies, health } => {
+                self.post(NodeInput::Ownership(ownership::Input::Recollected { id, copies, health }));
             }
             store::Effect::Archive { number, records, .. } => out.push(Output::Archive(worker, number, records)),
             store::Effect::Announce(range, announcements) => {

@@ -42,7 +42,8 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         Resent | ReplyNotReplicated | RepliesNotCopied | LowWaterEarly | ReadNotNumbered => has_focus(Focus::Pipelines),
         StageSkipped | FailureForgotten => plan.has_pipelines && plan.database == Database::ZERO && starts_spread,
 
-        WindowSlides => is_behind,
+        WindowSlides | RingSkipped | GapReplayed | LastCopyUnsynced | PowerCutIgnored => is_behind,
+        IntentUnsynced => is_behind && plan.spans_ranges && starts_spread && !plan.upgrades,
         ThroughUnsynced => plan.archiving == Archiving::Through,
         ExpiryEverywhere | ElementsNotCopied | OrphanIdReused | StaleIndex => plan.collections > 0,
 
@@ -53,7 +54,6 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         ReplyUnchecked => has_focus(Focus::Transactions) && !plan.upgrades,
 
         SourceServes | AbsentTrusted | GroupsUnchecked | SettledEarly | ScanNotRestarted | CutUnheld => plan.has_groups,
-        MoveNotDurable => plan.has_groups && is_behind,
         EvictsProtected | ScopeUnlimited => plan.has_pressure,
 
         SealNotClean => plan.changes_spread,

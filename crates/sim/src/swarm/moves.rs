@@ -72,14 +72,14 @@ impl Nemesis {
         self.strike(world, sweeper)
     }
 
-    /// Kills all nodes while their archives may have different parts of a move.
+    /// Cuts the power of all nodes while their archives may have different parts of a move.
     fn crash_during_move(&mut self, world: &mut World) -> Option<()> {
         self.await_step(world)?;
         let window = world.places[0].spec.limits.archiving.window()?;
         let pause = between(&mut self.random, (Duration::ZERO, window));
         self.wait_during(world, pause);
         let running: Vec<Host> = world.hosts().filter(|host| world.places[host.0].runs()).collect();
-        running.into_iter().for_each(|host| self.kill(world, host, false));
+        running.into_iter().for_each(|host| self.kill(world, host, true));
         Some(())
     }
 
@@ -99,7 +99,7 @@ impl Nemesis {
         self.wait_until(world, STEP_WITHIN, World::are_groups_settled);
         self.wait_during(world, window * 2);
         let running: Vec<Host> = world.hosts().filter(|host| world.places[host.0].runs()).collect();
-        running.iter().for_each(|host| self.kill(world, *host, false));
+        running.iter().for_each(|host| self.kill(world, *host, true));
         // A range that gives up waiting for its replicas restarts empty, which would excuse any loss.
         running.iter().for_each(|host| self.start(world, *host));
         Some(())
@@ -229,6 +229,6 @@ mod tests {
     #[test]
     fn a_stalled_archive_exposes_moves_that_are_not_durable() {
         assert_eq!(find_violation(None, Nemesis::crash_before_archiving, 3), None);
-        assert!(find_violation(Some(Bug::MoveNotDurable), Nemesis::crash_before_archiving, 20).is_some());
+        assert!(find_violation(Some(Bug::IntentUnsynced), Nemesis::crash_before_archiving, 20).is_some());
     }
 }

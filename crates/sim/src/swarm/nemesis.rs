@@ -587,7 +587,12 @@ impl Nemesis {
 
     /// Kills every running node. Half the time, `late` stays away long enough for its ranges to recover without it.
     fn kill_all(&mut self, world: &mut World, running: &[Host], late: Host) {
-        running.iter().for_each(|host| self.kill(world, *host, false));
+        // All processes crash, or all hosts lose power, or some do each.
+        let share = [0.0, 1.0, 0.5][self.random.gen_range(0..3)];
+        for host in running {
+            let loses_power = self.random.gen_bool(share);
+            self.kill(world, *host, loses_power);
+        }
         if self.random.gen_ratio(1, 2) {
             self.postpone_undo(world, |undo| matches!(undo, Undo::Start(host) if host == late));
         }

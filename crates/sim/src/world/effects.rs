@@ -81,6 +81,8 @@ impl World {
                 Output::Persist(save) => self.on_persist(host, save),
                 Output::ProbeDisk => self.probe_disk(host),
                 Output::Archive(worker, number, records) => self.on_archive(host, worker, number, records),
+                Output::Ring(worker, offset, frame) => self.places[host.0].rings.write(worker, offset, &frame),
+                Output::Coordinating(request) => self.check_intents(&request),
                 Output::Recall(worker, ranges) => self.on_load(host, worker, &ranges),
                 Output::Salvage(worker, lookups) => self.on_shared_load(host, worker, lookups),
                 Output::Ask(address) => self.on_ask_to_join(host, address),
@@ -159,12 +161,16 @@ impl World {
                 self.checkers.observe(self.queue.now(), &Fact::Agreed { range, dictionary, copies });
             }
         }
+        self.note_expected_replicas(dictionary);
     }
 
     fn on_executed(&mut self, host: Host, range: RangeId, chain: &Chain) {
         let place = &self.places[host.0];
         let Some(node) = &place.node else { return };
         let (id, life) = node.me();
+        if let Some(progress) = node.store_of(range).progress(range) {
+            self.note_acknowledged(range, progress);
+        }
         let others = self.active_heads(range).into_iter().filter(|other| *other != id).collect();
         let Some(newest) = self.newest_chain(range).cloned() else { return };
         let copies = &self.replicas(range);
@@ -198,8 +204,9 @@ impl World {
         let writes_through = self.places.iter().all(|place| place.spec.limits.archiving == Archiving::Through);
         let is_shared = self.places.iter().all(|place| place.spec.limits.shared);
         // A shared archive is always complete. A local one is complete only if its node was among the last to serve.
-        let has_all = is_shared || matches!(&chain.cause, Cause::Recalled { from, lost } if lost.contains(from));
-        if is_next && writes_through && has_all {
+        let has_all = is_shared || matches!(&chain.cause, Cause::Recalled { from, lost, .. } if lost.contains(from));
+        let is_lossless = known.filter(|_| is_next).is_some_and(|known| self.check_recovery(range, known, chain));
+        if is_lossless || is_next && writes_through && has_all {
             *self.seamless.entry(range).or_default() += 1;
         } else if known.is_some_and(|known| known.generation != chain.generation) {
             self.on_loss(dictionary, range, chain, is_next && has_all && chain.revived.is_some());

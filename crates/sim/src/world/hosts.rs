@@ -14,6 +14,7 @@ use crate::disk::{Disk, Health, Identity};
 use crate::network::{Context, Host};
 use crate::node::upkeep::Upkeep;
 use crate::node::{CommanderDuties, Node, NodeInput, Output, Setup};
+use crate::ring::{RING_BYTES, Rings, SALT};
 use keyval_control::election;
 use keyval_dictionary::Dictionary;
 use keyval_faults::sites::SiteState;
@@ -22,7 +23,7 @@ use keyval_messages::chain::Change;
 use keyval_messages::election::{JournalWrite, Recovered};
 use keyval_messages::events;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
-use keyval_store::store::{self, Archiving, Limits};
+use keyval_store::store::{self, Archiving, Limits, Replay};
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, RangeId};
 use keyval_wire::codec;
 
@@ -87,6 +88,8 @@ pub struct HostState {
     pub disk: Disk,
     /// The archive of the replicas that this host has held.
     pub archive: Archive,
+    /// The writes that the archive may lack.
+    pub(crate) rings: Rings,
     /// The process, if one is running or paused.
     pub node: Option<Node>,
     /// The id of the current process. It changes on every start and exit, which makes older events stale.
@@ -176,6 +179,7 @@ impl World {
             clock: Clock::new(self.queue.now(), reading, 0),
             disk: Disk::default(),
             archive: Archive::default(),
+            rings: Rings::default(),
             node: None,
             process: 0,
             ended: None,
@@ -221,14 +225,19 @@ impl World {
         let mut out = Vec::new();
         let known = known.mesh.map(|(mesh, settings)| (mesh, settings, recovered));
         let place = &mut self.places[host.0];
-        let archived: Vec<RangeId> = place.archive.copies().map(|(range, ..)| range).collect();
+        let mut replay = Replay::new(place.archive.copies().map(|(range, copy, _)| (range, copy)).collect());
+        place.rings.contents().for_each(|ring| replay.add_ring(ring, SALT));
+        place.archive.apply(replay.records());
+        let archived: Vec<RangeId> = replay.copies.keys().copied().collect();
+        let writes_through = place.spec.limits.archiving == Archiving::Through;
+        let intact_since = if writes_through { Incarnation(0) } else { place.rings.intact_since };
         let duties = CommanderDuties { regroups: self.spread.is_some(), expects_loads: self.reports_loads };
         let is_cache = setup.limits.eviction.evicts() && setup.limits.memory < usize::MAX;
         let cache_limit = is_cache.then(|| setup.limits.memory * setup.workers);
         let upkeep_of = |worker| Some(Upkeep::new(self.upkeep.clone()?, setup.seed ^ worker as u64, cache_limit));
         let upkeep = (0..setup.workers).filter_map(upkeep_of).collect();
         let mut process = Node::start_at(place.feature_level, duties, setup, known, &archived, now, &mut out);
-        process.describe_archive(&place.archive.copies().map(|(range, copy, _)| (range, copy)).collect());
+        process.describe_archive(&replay.copies, intact_since);
         process.upkeep = upkeep;
         place.node = Some(process);
         place.ended = None;
@@ -282,7 +291,7 @@ impl World {
             shares: spec.limits.shared,
         };
         let (join, found, workers, park) = (spec.join.clone(), spec.found, spec.workers, spec.park);
-        let limits = spec.limits;
+        let limits = Limits { ring_bytes: RING_BYTES, ..spec.limits };
         let settings = self.settings.clone();
         let seed = self.random.r#gen();
         let luck = if self.sites { SiteState::from_seed(seed) } else { SiteState::default() };
@@ -323,7 +332,7 @@ impl World {
         self.places.iter_mut().filter_map(|place| place.node.as_mut()).for_each(|node| node.setup.luck.disable_all());
     }
 
-    /// Kills a process, which may lose its unsynced writes. If `silently`, the host loses power and connections are not closed.
+    /// Kills a process. If `silently`, the host loses power and its page cache, and connections are not closed.
     pub fn kill(&mut self, host: Host, silently: bool) {
         self.show_archive(host);
         let Some(ended) = self.places[host.0].node.take() else { return };
@@ -339,6 +348,9 @@ impl World {
         if place.archive.pending() > 0 {
             let is_stuck = place.is_archive_stuck(self.queue.now());
             place.archive.lose_pending(is_stuck, self.spread.is_none(), &mut self.random);
+        }
+        if silently {
+            place.rings.lose_power(life.next(), &mut self.random);
         }
         place.archive_stalled_until = Time(0);
         place.process = process;
@@ -418,6 +430,7 @@ impl World {
         let join = others.collect();
         let place = &mut self.places[host.0];
         place.disk.wipe();
+        place.rings = Rings::default();
         let archive = std::mem::take(&mut place.archive);
         if place.spec.limits.shared {
             self.orphaned_archives.push(archive);

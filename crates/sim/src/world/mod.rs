@@ -7,6 +7,7 @@
 
 mod announcements;
 mod copies;
+mod durability;
 mod effects;
 mod events;
 mod following;
@@ -139,6 +140,7 @@ pub struct World {
     /// For each range, how often it was recovered from an archive without losing an acknowledged write. The checkers ignore those
     /// restarts.
     seamless: BTreeMap<RangeId, u64>,
+    durability: durability::Durability,
     pub(crate) shards: shards::ShardHistory,
     joins: copies::Joins,
     pub(crate) sick: repairs::SickNode,
@@ -197,6 +199,7 @@ impl World {
             told: BTreeMap::new(),
             newest: None,
             seamless: BTreeMap::new(),
+            durability: durability::Durability::default(),
             shards: shards::ShardHistory::default(),
             joins: copies::Joins::default(),
             sick: repairs::SickNode::default(),

@@ -98,7 +98,7 @@ const DEFAULT_SIZES: Sizes = Sizes {
     step: 4 << 20,
     sweep: 1024,
     wal: 1 << 20,
-    wal_entry: 32 << 10,
+    wal_entry: 128 << 10,
     annex: 64 << 10,
 };
 

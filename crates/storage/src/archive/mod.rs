@@ -24,7 +24,7 @@ use keyval_types::{Epoch, FeatureLevel, MeshId, RangeId, Stamp};
 pub use embedded::Embedded;
 pub use memory::Memory;
 #[cfg(not(fuzzing))]
-pub use postgres::{Database, Postgres, StoredMesh, with_synchronous_commit};
+pub use postgres::{Database, Postgres, StoredMesh};
 
 /// Durable storage for copies of ranges. Several threads may read concurrently, but only one writes.
 pub trait Archive: Debug + Send + Sync {

@@ -40,7 +40,7 @@ use keyval_types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Stamp};
 
 use self::append::RecordsByRange;
 use self::cleanup::Sweep;
-use self::connection::{Access, Deadline};
+use self::connection::Deadline;
 pub use self::database::Database;
 use self::endpoint::Endpoint;
 use self::error::Fault;
@@ -59,7 +59,6 @@ pub struct Postgres {
     mesh: OnceLock<String>,
     may_migrate: AtomicBool,
     may_mark: AtomicBool,
-    access: Access,
     writer: Mutex<Writer>,
     append_deadline: Deadline,
     /// The statement timeout for everything on the write connection except appends.
@@ -87,7 +86,6 @@ impl Postgres {
             mesh: OnceLock::new(),
             may_migrate: AtomicBool::new(false),
             may_mark: AtomicBool::new(false),
-            access: Access::Write,
             writer: Mutex::default(),
             append_deadline: Deadline::default(),
             deadline: Deadline::default(),
@@ -128,12 +126,11 @@ impl Postgres {
         work: impl FnOnce(&mut Writer, &Context<'_>) -> Result<T, Fault>,
     ) -> Result<T, ArchiveError> {
         let mut writer = lock(&self.writer);
-        let Self { ref endpoint, node, access, .. } = *self;
+        let Self { ref endpoint, node, .. } = *self;
         let (mesh, may_migrate) = (self.mesh(), self.may_migrate.load(Ordering::Relaxed));
         let may_mark = self.may_mark.load(Ordering::Relaxed);
-        let result = deadline.attempt(|limit| {
-            work(&mut writer, &Context { endpoint, node, mesh, may_migrate, may_mark, access, limit })
-        });
+        let result = deadline
+            .attempt(|limit| work(&mut writer, &Context { endpoint, node, mesh, may_migrate, may_mark, limit }));
         self.has_tables.fetch_or(result.is_ok(), Ordering::Relaxed);
         result.map_err(|fault| fault.at(self.place()))
     }
@@ -150,11 +147,6 @@ impl Postgres {
         }
         Ok(self.readers.snapshot(&self.endpoint, |transaction| reader::read(transaction, range, selection, each))?.copy)
     }
-}
-
-/// If `is_required`, commits are synchronous whatever the server's `synchronous_commit` says.
-pub fn with_synchronous_commit(archive: Postgres, is_required: bool) -> Postgres {
-    Postgres { access: if is_required { Access::SynchronousWrite } else { Access::Write }, ..archive }
 }
 
 impl Archive for Postgres {

@@ -30,6 +30,7 @@ use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId, ShardId, Stamp};
 pub(super) use context::{Context, StoreContext};
 use execution::Executor;
 pub(super) use execution::RangeData;
+pub(super) use execution::disk_faults::damage_text;
 pub(crate) use execution::{Allowance, Limit, Memory, Policies, Pool, Pressure, Quota, ScriptState, Usage};
 pub use execution::{FULL_LEVEL, RemovedKeys, ScriptJob};
 pub(super) use execution::{Invocation, Operation, PendingRequest, ReplyTo, Status};

@@ -16,6 +16,7 @@ use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{ChainFrame, ReplicaDigest};
 use keyval_messages::cross_range::Overdue;
 use keyval_messages::heartbeat::FullNodes;
+use keyval_messages::ownership::CopyHealth;
 use keyval_messages::pubsub::Announcement;
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::rewind::RewindFrame;
@@ -133,7 +134,7 @@ pub enum Input {
     Recalled {
         /// The range that was loaded.
         range: RangeId,
-        /// The archived state and data. None if the copy is unusable.
+        /// The archived state and data. None if the copy is damaged.
         copy: Option<Box<(ArchivedCopy, Keyspace)>>,
     },
     /// The result of searching the shared archive for a range that has lost all its serving replicas.
@@ -243,6 +244,8 @@ pub enum Effect {
         id: u64,
         /// Each range with the last write of its copy, or None if there is no complete copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
+        /// Which of these copies are intact, and which ranges are damaged.
+        health: CopyHealth,
     },
     /// Writes records to the archive. The actor responds with `Archived` once they are durable.
     Archive {

@@ -51,6 +51,11 @@ impl PendingJoins {
         self.ask_at
     }
 
+    /// The stamp that the archive had for a range at startup, whether or not its keys are intact.
+    pub fn archived_stamp(&self, range: RangeId) -> Option<Stamp> {
+        self.archived.get(&range).filter(|copy| copy.whole).map(|copy| copy.applied)
+    }
+
     /// The stamp at which the shard's log continues once its ranges are loaded (guard S5).
     fn stamp_of(&self, shard: &Shard) -> Option<Stamp> {
         let mut highest = Stamp::default();
@@ -67,7 +72,9 @@ impl PendingJoins {
 
 impl Store {
     /// Passes the metadata of the ranges of [`Store::expect_archived`], including those of other workers.
-    pub fn describe_archive(&mut self, copies: BTreeMap<RangeId, ArchivedCopy>) {
+    /// The archive has every write that the node has acknowledged from the incarnation `intact_since` on.
+    pub fn describe_archive(&mut self, copies: BTreeMap<RangeId, ArchivedCopy>, intact_since: Incarnation) {
+        self.intact_since = intact_since;
         self.pending_joins.archived = copies;
     }
 

@@ -9,7 +9,8 @@ use keyval_dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::ArchivedCopy;
-use keyval_types::{Epoch, Instant, Now, RangeId, Stamp};
+use keyval_messages::ownership::{Chain, CopyHealth};
+use keyval_types::{Epoch, FeatureLevel, Instant, Now, RangeId, Stamp};
 
 /// Copies loaded from the archive are kept for this many times `replication.repair_after`, because ranges that were reassigned
 /// during the restart may soon come back.
@@ -90,10 +91,12 @@ impl Store {
                 replica.replication.on_old_range(&replica.executor, range, copy, ctx);
             });
         }
-        match copy.filter(|(archived, _)| archived.whole) {
-            Some((archived, keyspace)) => self.install_archived(range, archived, keyspace),
-            // The copy is unusable. Delete it, so that the next restart does not find it either.
-            None => self.shared.resources.archive.forget(range, now.instant, self.limits.archiving),
+        match copy {
+            Some((archived, keyspace)) if archived.whole => self.install_archived(range, archived, keyspace),
+            // The copy is partial. Delete it, so that the next restart does not find it either.
+            Some(_) => self.shared.resources.archive.forget(range, now.instant, self.limits.archiving),
+            // The next restart must find the damage too, or it would take the range for one that was never archived.
+            None => _ = self.damaged.insert(range),
         }
         self.extend_retention(now);
         self.adopt_ranges(now, &[range], effects);
@@ -141,6 +144,16 @@ impl Store {
         for id in obsolete.map(ShardReplica::id).collect::<Vec<_>>() {
             self.free(now, id.first_range(), effects);
         }
+        let Some(dictionary) = self.shared.env.mesh.dictionary() else { return };
+        let is_listed = |range: &RangeId| {
+            let chain = dictionary.chains.get(usize::from(range.0));
+            chain.is_some_and(|chain| chain.holders.iter().any(|replica| replica.node == self.config.me))
+        };
+        for range in self.damaged.extract_if(.., |range| !is_listed(range)) {
+            if self.replicas.shard(range).is_none() {
+                self.shared.resources.archive.forget(range, now.instant, self.limits.archiving);
+            }
+        }
     }
 
     /// Reports the last write of each copy to a commander that is looking for the newest one. A shard is left out if its epoch differs
@@ -148,27 +161,30 @@ impl Store {
     /// archive has been searched, where another node may have stored a newer copy.
     pub(super) fn report_copies(&mut self, now: Now, id: u64, shards: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let Some(adoption) = self.adoption.clone() else {
-            return effects.push(Effect::Recollected { id, copies: Vec::new() });
+            return effects.push(Effect::Recollected { id, copies: Vec::new(), health: CopyHealth::default() });
         };
         if self.shared.env.retain_until.is_some() {
             self.extend_retention(now);
         }
         let mut copies = Vec::new();
+        let mut health = CopyHealth::default();
         let mut lookups = Vec::new();
         let mut loads = Vec::new();
         for (range, epoch) in shards.iter().copied() {
             let shard = adoption.published.dictionary.shard_with(range);
-            let is_known = chain_of(&adoption, range).is_some_and(|chain| chain.epoch == epoch);
-            if !is_known || !self.has_adopted(&shard) {
+            let Some(chain) = chain_of(&adoption, range).filter(|chain| chain.epoch == epoch) else { continue };
+            if !self.has_adopted(&shard) || self.salvage(shard.id(), chain, effects) {
                 continue;
             }
             if self.replicas.shard_mut(range).is_some_and(|replica| replica.replication.load_old_ranges(&mut loads)) {
                 continue;
             }
-            let until = self.replicas.shard_mut(range).and_then(|replica| replica.replication.offer_copy());
+            let until =
+                self.replicas.shard_mut(range).and_then(|replica| replica.replication.offer_copy(self.config.me));
             let known = self.shared_lookups.get(&shard.id()).filter(|lookup| lookup.epoch == epoch);
             if !self.limits.shared || known.is_some_and(|lookup| lookup.awaited.is_empty()) {
                 copies.push((range, until));
+                self.describe_health(&shard, chain, &mut health);
             } else if known.is_none() {
                 lookups.extend(self.start_lookup(&shard, epoch, until.is_some()));
             }
@@ -179,7 +195,30 @@ impl Store {
         if !lookups.is_empty() {
             effects.push(Effect::Salvage(lookups));
         }
-        effects.push(Effect::Recollected { id, copies });
+        effects.push(Effect::Recollected { id, copies, health });
+    }
+
+    /// Adds what this node knows of a shard that it has served before its restart (guards D5 and D6).
+    fn describe_health(&self, shard: &Shard, chain: &Chain, health: &mut CopyHealth) {
+        let Some(former_self) = chain.serving().find(|replica| replica.node == self.config.me) else { return };
+        if self.shared.env.mesh.feature_level() < FeatureLevel::RECOVERY_VERDICTS {
+            return;
+        }
+        if former_self.incarnation >= self.intact_since || planted::is(Bug::PowerCutIgnored) {
+            health.intact.push(shard.id().first_range());
+        }
+        match self.replicas.shard(shard.id()) {
+            Some(replica) => health.damaged.extend(replica.replication.missing_ranges()),
+            // Another worker may have tried to load the ranges, but all have the archive's metadata.
+            None => {
+                let had_writes = |range: &&RangeId| {
+                    let stamp = self.pending_joins.archived_stamp(**range);
+                    stamp
+                        .is_some_and(|stamp| stamp != Stamp::default() && stamp.epoch >= shard.begun_of(**range, chain))
+                };
+                health.damaged.extend(shard.ranges().iter().filter(had_writes));
+            }
+        }
     }
 
     fn start_lookup(&mut self, shard: &Shard, epoch: Epoch, has_copy: bool) -> impl Iterator<Item = Lookup> {

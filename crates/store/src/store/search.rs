@@ -21,7 +21,7 @@ use scope::Scopes;
 
 use super::{Effect, Store};
 use crate::chain::indexes::WorkerKeys;
-use crate::chain::{Context, PendingRequest, ReplyTo};
+use crate::chain::{Context, PendingRequest, ReplyTo, damage_text};
 use crate::search::protocol::{ShardReply, ShardRequest};
 use crate::search::{QueryMemory, Reservation};
 
@@ -189,6 +189,11 @@ impl Store {
         }
         let home = pending.request.range();
         let shard = self.replicas.shard(home).expect("the store heads the range");
+        if let Some(range) =
+            shard.replication.ranges().iter().find(|it| self.shared.env.mesh.damaged_ranges().contains(it))
+        {
+            return Err(failed(&damage_text(*range)));
+        }
         let scope = scopes.get(home, shard, &request.ranges).ok_or(ShardReply::Again)?;
         let indexes = &mut self.shared.indexes;
         jobs.push_back(Job::new(

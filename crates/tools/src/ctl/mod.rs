@@ -231,6 +231,8 @@ enum Verb {
     Pause,
     /// Resume client writes.
     Resume,
+    /// Serve the ranges that were damaged in every archive, without their keys. Restore a backup afterwards to bring those back.
+    AcceptLoss,
     /// Take a point-in-time backup of all keys, users, mesh-wide settings and key groups; writes pause briefly. Run the same command
     /// again to resume an interrupted backup.
     #[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
@@ -407,6 +409,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Rolling { .. } => asked.query(&["MESH", "STATUS"], rolling::render, rolling::is_safe),
         Verb::Pause => asked.order(&["PAUSE"], false),
         Verb::Resume => asked.order(&["RESUME"], false),
+        Verb::AcceptLoss => asked.order(&["ACCEPTLOSS"], false),
         Verb::Health => health::run(&mut asked),
         Verb::Top(options) => top::run(asked.client, options, json, asked.output),
         Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),

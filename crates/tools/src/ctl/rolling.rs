@@ -36,7 +36,7 @@ fn advice(code: &str, is_grave: bool) -> Option<Advice> {
         "peer-port-open" | "password-unused" | "tls-optional" | "tls-expiring" => Advice::Proceed,
         "secret-rotation-waiting" | "secret-next-accepted" | "secret-previous-unused" => Advice::Proceed,
         "mirror-behind" | "read-only" | "link-slow" | "disk-slow" => Advice::Proceed,
-        "spread-near" | "stays-packed" | "no-room-for-repair" => Advice::Proceed,
+        "ranges-damaged" | "spread-near" | "stays-packed" | "no-room-for-repair" => Advice::Proceed,
         _ if code.starts_with("backup-") => Advice::Proceed,
         _ => return None,
     })

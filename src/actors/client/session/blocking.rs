@@ -12,6 +12,7 @@ use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
 use keyval_store::{Machine, router};
 use keyval_types::Instant;
+use tokio::sync::oneshot;
 
 use super::Core;
 use super::Session;
@@ -36,12 +37,36 @@ pub(super) struct Blocking {
     wait: Option<Wait>,
     /// The router of the running command, if the session has moved to another worker since that began.
     earlier_router: Option<Addr<Router>>,
+    /// Ends the `WAIT` or `WAITAOF` that is blocked.
+    replica_wait: Option<oneshot::Sender<Interruption>>,
 }
 
 impl Blocking {
     #[inline]
     pub fn is_running(&self) -> bool {
         self.command.is_some()
+    }
+
+    /// Whether the client is in a blocking command, a `WAIT` or a `WAITAOF`.
+    #[inline]
+    pub fn is_blocked(&self) -> bool {
+        self.is_running() || self.replica_wait.is_some()
+    }
+
+    /// Marks the client as blocked in a `WAIT` or a `WAITAOF`.
+    pub(super) fn begin_wait(&mut self, interrupt: oneshot::Sender<Interruption>, has_timeout: bool, core: &Core) {
+        self.replica_wait = Some(interrupt);
+        core.node
+            .clients
+            .set_wait(&core.client, Some(Wait::Keys { hashes: Vec::new(), has_timeout, needs_keys: false }));
+    }
+
+    /// Ends a `WAIT` or a `WAITAOF`, unless it has ended already.
+    pub(super) fn end_wait(&mut self, interruption: Interruption, core: &Core) {
+        if let Some(interrupt) = self.replica_wait.take() {
+            let _ = interrupt.send(interruption);
+            core.node.clients.set_wait(&core.client, None);
+        }
     }
 
     /// Whether an attempt may have run, and its reply is still to come.
@@ -121,6 +146,7 @@ impl Blocking {
 
     /// Removes the blocking command from the head's queue of waiters, because the session has stopped.
     pub(super) fn abandon(&mut self, core: &mut Core, listening: &mut Listening) {
+        self.end_wait(Interruption::Close, core);
         let Some(command) = self.command.take() else { return };
         core.node.clients.set_wait(&core.client, None);
         command.on_close().into_iter().for_each(|effect| self.perform(core, listening, command.id(), effect));
@@ -159,12 +185,15 @@ impl Blocking {
         interruption: Interruption,
         context: &mut Context,
     ) {
-        if self.command.as_ref().is_some_and(|command| command.is_blocked()) {
+        if self.command.as_ref().is_none_or(|command| command.is_blocked()) {
             self.step(core, listening, Input::Interrupt(interruption), context);
         }
     }
 
     fn step(&mut self, core: &mut Core, listening: &mut Listening, input: Input, context: &mut Context) {
+        if let Input::Interrupt(interruption) = input {
+            self.end_wait(interruption, core);
+        }
         let Some(command) = &mut self.command else { return };
         let (id, was_blocked, mut effects) = (command.id(), command.is_blocked(), Vec::new());
         let attempt = command.next_attempt();

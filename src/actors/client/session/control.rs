@@ -77,6 +77,8 @@ pub(super) fn perform(core: &Core, action: Action) {
         // Nothing needs to be awaited: commands whose replies wait go through `run_alone`, or through `exec_tail`.
         Action::Server(action) => drop(server_actions::start(&core.node, action)),
         Action::Unpause => core.node.clients.pause.end(),
+        // Within a transaction, the present counts are the reply.
+        Action::Wait(_) => {}
         Action::Unblock(client, interruption) => core.node.unblock_client(client, interruption),
     }
 }

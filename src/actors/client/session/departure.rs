@@ -29,7 +29,7 @@ impl Session {
     pub(super) fn note_end_of_input(&mut self, context: &mut Context) {
         self.core.input_closed = true;
         self.end_queries_if_departed();
-        if self.blocking.is_running() {
+        if self.blocking.is_blocked() {
             self.blocking.cancel(&mut self.core, &mut self.listening, context);
             self.settle(context);
         }

@@ -110,10 +110,8 @@ impl Session {
             Work::PubSub(_) => self.listening.run(&mut self.core, &self.login, &self.input, spec, arguments, context),
             Work::Scripting(handler) => scripting::run(&mut self.core, handler, arguments, context),
             Work::Connection(_) if runs_alone(spec) => server::run_alone(&mut self.core, spec, arguments, context),
-            Work::Connection(_)
-                if connection_commands::awaits_earlier_commands(spec) && !self.core.pipeline.batch.is_done() =>
-            {
-                self.core.pipeline.batch.defer(self.core.connection.protocol(), spec, arguments);
+            Work::Connection(_) if connection_commands::awaits_earlier_commands(spec) => {
+                self.on_wait(spec, arguments, context)
             }
             Work::Connection(_) | Work::Subcommands => self.on_connection(spec, &arguments, context),
         }
@@ -196,15 +194,7 @@ impl Session {
 
     /// Runs the command that waited for the replies before it, if those are written. Returns whether there was one.
     pub(super) fn run_deferred(&mut self) -> bool {
-        let Some((place, spec, arguments)) = self.core.pipeline.batch.take_deferred() else { return false };
-        if spec.name == "exec" {
-            return self.release_exec_tail();
-        }
-        self.core.connection.refresh(&self.core.node);
-        let view = self.core.connection.view(&self.core.node, spec);
-        let ran = connection_commands::run(&mut self.core.connection.state, &view, spec, &arguments);
-        self.core.pipeline.batch.answer_later(place, ran.reply);
-        true
+        self.core.pipeline.batch.is_deferred_due() && self.release_exec_tail()
     }
 }
 

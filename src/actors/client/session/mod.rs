@@ -46,6 +46,7 @@ mod steps;
 mod topology;
 mod tracking;
 mod transaction;
+mod wait;
 
 use std::cell::RefCell;
 use std::io;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use actix::{AsyncContext, Message};
 use keyval_dictionary::Dictionary;
+use keyval_dispatch::blocking::Interruption;
 use keyval_dispatch::errors;
 use keyval_dispatch::scripting::{self, Catalog, Preparation, Step, kill_requests};
 use keyval_engine::commands::DataCommand;
@@ -154,6 +155,7 @@ pub(super) fn run(core: &mut Core, handler: scripting::Handler, arguments: Comma
 impl Handles<Resume> for Session {
     fn handle(&mut self, resume: Resume, _context: &mut Context) {
         self.core.suspension = Suspension::None;
+        self.blocking.end_wait(Interruption::Timeout, &self.core);
         match &resume {
             Resume::Reply(reply) => self.core.statistics.end_command(Some(reply)),
             Resume::Again(_) | Resume::CaughtUp(_) => self.core.statistics.forget_command(),

@@ -35,7 +35,7 @@ impl Session {
                 match self.transaction.remainder(continuation, reply) {
                     Ok(remainder) => {
                         self.begin_exec_tail(remainder, ExecState::Queued);
-                        self.core.pipeline.batch.defer(protocol, spec, CommandArgsVec::new());
+                        self.core.pipeline.batch.defer(protocol);
                     }
                     Err(reply) => self.core.reply(reply),
                 }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use keyval_dictionary::incidents::Data;
+
 use super::output::Output;
 use crate::actors::client::admin::with_view;
 use crate::actors::state::node::Node;
@@ -14,6 +16,7 @@ pub fn encode(out: &mut Output<'_>, node: &Node) -> fmt::Result {
         let id = incident.id.to_string();
         match incident.flush {
             Some(flush) => flushed.push((id, flush.database.map(|it| it.to_string()).unwrap_or_default(), flush.keys)),
+            None if incident.data != Data::Lost => {}
             None => lost.push((id, incident.losses.emptied + incident.losses.from_older_copy)),
         }
     }

@@ -1,6 +1,6 @@
 //! The contents of the Raft log.
 
-use keyval_types::{NodeId, Version};
+use keyval_types::{NodeId, RangeId, Version};
 use serde::{Deserialize, Serialize};
 
 use super::backup_change::BackupChange;
@@ -30,6 +30,8 @@ pub enum Proposal {
     Indexes(IndexChange),
     /// Records a report. Needs feature level 10.
     Report(Box<Report>),
+    /// Lets these damaged ranges be served, without their keys. Needs feature level 14.
+    AcceptLoss(Vec<RangeId>),
 }
 
 impl Proposal {

@@ -1,7 +1,7 @@
 //! Finds the copy from which a range continues after its serving replicas have lost their memory (G22, G23, G27).
 
 use keyval_messages::ownership::{Cause, Chain, Member, OnTotalLoss, Replica, ReplicaState, SetChain};
-use keyval_types::{Epoch, NodeId, ShardId, Stamp};
+use keyval_types::{Epoch, NodeId, RangeId, ShardId, Stamp};
 
 use super::{NextStep, StepContext, Urgency, WaitReason};
 use crate::ownership::reports::NodeIncarnation;
@@ -89,7 +89,10 @@ impl StepContext<'_> {
         let incarnation = self.dictionary.roster[&node].node.incarnation;
         let replica = Replica { node, incarnation, state: ReplicaState::Serving };
         let lost = chain.serving().map(|replica| replica.node).collect();
-        let cause = Cause::BegunAnew { from: copy.map(|copy| copy.node), lost };
+        let has_damage = chain.serving().any(|replica| !self.damaged_ranges(shard, chain, replica.node).is_empty());
+        let damaged =
+            if copy.is_none() && has_damage { self.dictionary.shard_with(shard).ranges().to_vec() } else { Vec::new() };
+        let cause = Cause::BegunAnew { from: copy.map(|copy| copy.node), lost, damaged };
         let change =
             SetChain { range: shard.first_range(), expected: chain.epoch, holders: vec![replica], anew: true, cause };
         NextStep::Change(Urgency::Unserved, change)
@@ -205,10 +208,8 @@ impl StepContext<'_> {
     fn recover_from(&self, shard: ShardId, chain: &Chain, from: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
         let replica = Replica { node: from, incarnation, state: ReplicaState::Serving };
-        let offered = |node: NodeId| {
-            let incarnation = self.dictionary.member(node)?.node.incarnation;
-            self.reports.reported_copy(shard, chain.epoch, NodeIncarnation { node, incarnation }).flatten()
-        };
+        let offered =
+            |node: NodeId| self.reports.reported_copy(shard, chain.epoch, self.incarnation_of(node)?).flatten();
         let is_exact = |stamp: Stamp| self.dictionary.shard_with(shard).is_exact(stamp, chain);
         // `lost` names the source only if its copy is as good as that of a last replica. One that
         // lacks ranges is not. That of a former replica is, if it is newer than such a copy.
@@ -221,10 +222,27 @@ impl StepContext<'_> {
         } else if !lost.contains(&from) && lost.iter().any(is_surpassed) {
             lost.push(from);
         }
-        let cause = Cause::Recalled { from, lost };
+        // Every serving replica had each acknowledged write, so one that has lost nothing vouches for all newer copies (guard D6).
+        let is_intact = |node: &NodeId| {
+            is_surpassed(node)
+                && self.incarnation_of(*node).is_some_and(|by| self.reports.is_intact(shard, chain.epoch, by))
+        };
+        let is_intact = lost.contains(&from) && lost.iter().any(is_intact);
+        let cause = Cause::Recalled { from, lost, damaged: self.damaged_ranges(shard, chain, from), is_intact };
         let change =
             SetChain { range: shard.first_range(), expected: chain.epoch, holders: vec![replica], anew: true, cause };
         NextStep::Change(Urgency::Unserved, change)
+    }
+
+    fn incarnation_of(&self, node: NodeId) -> Option<NodeIncarnation> {
+        Some(NodeIncarnation { node, incarnation: self.dictionary.member(node)?.node.incarnation })
+    }
+
+    /// The ranges of a lost shard that a node has reported as damaged.
+    fn damaged_ranges(&self, shard: ShardId, chain: &Chain, node: NodeId) -> Vec<RangeId> {
+        let Some(by) = self.incarnation_of(node) else { return Vec::new() };
+        let is_damaged = |range: &RangeId| self.reports.is_damaged((shard, *range), chain.epoch, by);
+        self.dictionary.shard_with(shard).ranges().iter().copied().filter(is_damaged).collect()
     }
 
     /// The drone that recreates a range without a surviving copy: a reachable planned replica, or else any eligible drone.

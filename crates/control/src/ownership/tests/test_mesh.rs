@@ -551,7 +551,7 @@ impl TestMesh {
             Effect::Count { .. } | Effect::Verified { .. } => {}
             Effect::Recollect { id, ranges } => {
                 let copies = ranges.into_iter().map(|(range, _)| (range, None)).collect();
-                self.queue.push_back((node, Input::Recollected { id, copies }));
+                self.queue.push_back((node, Input::Recollected { id, copies, health: Default::default() }));
             }
             Effect::Moves { done, left } => self.moves.push((done, left)),
             Effect::Forecast(forecast) => self.forecast = forecast.as_deref().cloned().unwrap_or_default(),

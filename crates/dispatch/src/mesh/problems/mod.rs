@@ -36,6 +36,7 @@ pub fn problems(view: &View<'_>) -> Vec<Problem> {
             found.extend(no_commander(published));
             found.extend(commander_contact_lost(view, published));
             found.extend(paused(&published.dictionary));
+            found.extend(damaged_ranges(&published.dictionary));
             nodes(view, published, &mut found);
             let availability = availability(view, published);
             found.extend(outages::unserved(view, published, availability));
@@ -117,6 +118,16 @@ fn commander_contact_lost(view: &View<'_>, published: &Published) -> Option<Prob
 fn clock_skew(published: &Published, node: NodeId, offset_ms: i64) -> Problem {
     let doing = "keys expire by the clock of their head, so they may expire early or late; check NTP on that node and on the commander";
     problem(false, "clock-skew", describe_skew(&published.dictionary.name_of(node), offset_ms), doing)
+}
+
+fn damaged_ranges(dictionary: &Dictionary) -> Option<Problem> {
+    let ranges: Vec<_> = dictionary.operations().damaged_ranges().iter().copied().collect();
+    (!ranges.is_empty()).then(|| {
+        let what = format!("no archive had an intact copy of {}", keyval_dictionary::list_ranges(&ranges));
+        let doing =
+            "their keys get DAMAGED; run `keyval ctl accept-loss` to serve them empty, and then restore a backup";
+        problem(true, "ranges-damaged", what, doing)
+    })
 }
 
 fn paused(dictionary: &Dictionary) -> Option<Problem> {

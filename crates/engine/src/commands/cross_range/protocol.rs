@@ -162,6 +162,16 @@ impl RangeStep {
         matches!(self, Self::ExportAll | Self::ExportPage { from: 1.., .. } | Self::Stage { .. } | Self::Adopt { .. })
     }
 
+    /// Whether the step may change a key.
+    pub fn writes(&self) -> bool {
+        match self {
+            Self::Command { arguments, .. } => {
+                Txn::lookup(Args(&arg_list(arguments))).is_some_and(|command| command.writes())
+            }
+            _ => matches!(self, Self::Write { .. } | Self::Stage { .. } | Self::Adopt { .. }),
+        }
+    }
+
     /// Whether the step makes a replicated write before its transaction commits.
     pub fn is_replicated(&self) -> bool {
         matches!(self, Self::Stage { .. })

@@ -84,9 +84,8 @@ impl Deadline {
 pub enum Access {
     /// A read-only transaction that sees a single snapshot.
     Read,
-    Write,
     /// Writes, and waits for the disk and the synchronous standbys whatever the server's default is.
-    SynchronousWrite,
+    Write,
 }
 
 /// The runtime that drives one connection, while a request waits.
@@ -164,8 +163,7 @@ impl Drop for Connection {
 fn begin(access: Access, limit: Duration) -> String {
     let (isolation, plans, commit) = match access {
         Access::Read => ("REPEATABLE READ READ ONLY", "", ""),
-        Access::Write => ("READ COMMITTED", INDEX_PLANS, ""),
-        Access::SynchronousWrite => ("READ COMMITTED", INDEX_PLANS, SYNCHRONOUS_COMMIT),
+        Access::Write => ("READ COMMITTED", INDEX_PLANS, SYNCHRONOUS_COMMIT),
     };
     // The lock timeout is shorter than the statement timeout, so that a wait for a lock does not double the latter. The idle
     // timeout releases the locks of a client that has vanished.

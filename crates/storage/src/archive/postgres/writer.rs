@@ -26,7 +26,6 @@ pub struct Context<'a> {
     pub may_migrate: bool,
     /// Whether it is known to have committed feature level 13.
     pub may_mark: bool,
-    pub access: Access,
     pub limit: Duration,
 }
 
@@ -47,9 +46,9 @@ struct Link {
 
 impl Writer {
     pub fn append(&mut self, context: &Context<'_>, batch: &RecordsByRange<'_>) -> Result<(), Fault> {
-        let Context { node, mesh, access, limit, may_mark, .. } = *context;
+        let Context { node, mesh, limit, may_mark, .. } = *context;
         self.with_link(context, |Link { connection, is_migrated, has_newest_format }, expected| {
-            connection.transaction(access, limit, |transaction| {
+            connection.transaction(Access::Write, limit, |transaction| {
                 Append { transaction, node, mesh, expected, is_migrated, has_newest_format, may_mark }.write(batch)
             })?;
             batch.ranges().for_each(|range| expected.commit(range));
@@ -88,7 +87,7 @@ impl Writer {
         context: &Context<'_>,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        self.with_link(context, |link, _| link.connection.transaction(context.access, context.limit, work))
+        self.with_link(context, |link, _| link.connection.transaction(Access::Write, context.limit, work))
     }
 
     /// Connects and migrates as needed, then runs `work`.
@@ -97,10 +96,11 @@ impl Writer {
         context: &Context<'_>,
         work: impl FnOnce(&mut Link, &mut Expected) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let Context { node, mesh, access, limit, .. } = *context;
+        let Context { node, mesh, limit, .. } = *context;
         let mut link = self.link.take().map_or_else(|| self.connect(context), Ok)?;
         if context.may_migrate && !link.is_migrated {
-            link.connection.transaction(access, limit, |transaction| schema::migrate(transaction, node, mesh))?;
+            link.connection
+                .transaction(Access::Write, limit, |transaction| schema::migrate(transaction, node, mesh))?;
             link.is_migrated = true;
         }
         let result = work(&mut link, self.expected.as_mut().expect("set on the first connection"));
@@ -113,7 +113,7 @@ impl Writer {
     fn connect(&mut self, context: &Context<'_>) -> Result<Link, Fault> {
         let mut connection = context.endpoint.connect()?;
         schema::create(&mut connection, context.limit)?;
-        let found = connection.transaction(context.access, context.limit, |transaction| {
+        let found = connection.transaction(Access::Write, context.limit, |transaction| {
             schema::take_over(transaction, context.node)?;
             copies::of_node(transaction, context.node)
         })?;

@@ -15,6 +15,7 @@ use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Database, Epoch, FeatureLevel, RangeId};
 
 use super::clones::clone_limits;
+use super::disk_faults::{self, damaged_range};
 use super::execute::{Blocked, Handled, Invocation, Operation, done, reject, require, respond, take_reply};
 use super::gate::{Barrier, Findings, Gate};
 use super::memory::{refuse_growth, waits_for_memory};
@@ -49,6 +50,10 @@ impl Executor {
         }
         if let Some(objection) = self.ranges[home].objection(invocation, ctx) {
             return reject(objection, replication, invocation, reply);
+        }
+        if let Some(refusal) = disk_faults::refusal(replication, invocation, ctx) {
+            reply.replace(refusal);
+            return Ok(Handled::Clean);
         }
         // A command that may look at any key, such as `DBSIZE`, first has a batch of expired keys deleted (guard G9).
         if invocation.keyed().is_none() {
@@ -183,6 +188,7 @@ impl Executor {
                 intents: &self.locks.intents,
                 held: invocation.is_direct().then_some(&self.held),
                 replication: is_compound.then_some(replication),
+                damaged: Some(env.mesh.damaged_ranges()).filter(|it| !it.is_empty() && !invocation.ignores_damage()),
                 groups,
                 cleared,
                 keys_a_step: limits.keys_a_step,
@@ -242,6 +248,10 @@ impl Executor {
             }
             (None, Some(Retry::OnOwnThread)) => {
                 return Err(Blocked::NeedsThread(self.ranges_to_lend(replication, &used, invocation, ctx)?));
+            }
+            (Some(Barrier::Damaged(range)), _) => {
+                ctx.shared.change_log().roll_back(&mut self.ranges);
+                return Ok(done(reply, damaged_range(range)));
             }
             // The run cannot be used as it was planned.
             (Some(_), _) if invocation.following > 0 => Some(Rejection::Stale),

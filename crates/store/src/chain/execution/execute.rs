@@ -22,6 +22,7 @@ use keyval_types::RangeId;
 
 use super::Executor;
 use super::cross_range::Conflict;
+use super::disk_faults::refuses_writes;
 use super::memory::waits_for_memory;
 use super::replies::ReplyKind;
 use super::request::{PendingRequest, ReplyTo, Session};
@@ -258,7 +259,8 @@ impl Executor {
             require(!invocation.spans_shard && objection == Some(Rejection::Relocated))?;
             return Ok(Admission { may_reply: false, is_unreplicated: false });
         }
-        if invocation.writes {
+        // `run` refuses a write that the archives cannot take, so that must not wait for them.
+        if invocation.writes && !refuses_writes(replication, ctx) {
             require(!replication.writes_wait(ctx))?;
             let waits = waits_for_indexes(invocation, ctx.shared)
                 || waits_for_memory(replication, home, invocation.is_direct(), || invocation.may_grow(), ctx);

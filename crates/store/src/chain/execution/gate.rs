@@ -5,6 +5,8 @@
 //! before any key, so a resent command that a split has cut in two is answered from the log (guard
 //! G28 in docs/internals/protocol.md).
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use keyval_engine::commands::groups::GroupTable;
 use keyval_engine::commands::{KeyMap, Keyspaces, Shard};
@@ -37,6 +39,8 @@ pub(super) enum Barrier {
     Foreign,
     /// The key's range is in another shard, or is not among those that a long script has borrowed.
     Absent(RangeId),
+    /// The key's range has lost its keys (guard D5).
+    Damaged(RangeId),
 }
 
 /// What the gate has found out while a command ran.
@@ -67,6 +71,8 @@ pub(super) struct Gate<'a> {
     pub held: Option<&'a HeldRequests>,
     /// Present for a script or an `EXEC`, whose arguments do not tell which keys its reply reflects.
     pub replication: Option<&'a Replication>,
+    /// Present if there are ranges that the command must not take for empty.
+    pub damaged: Option<&'a BTreeSet<RangeId>>,
     pub groups: &'a GroupView,
     pub cleared: &'a Cleared,
     pub keys_a_step: usize,
@@ -85,6 +91,7 @@ impl Gate<'_> {
     fn available(&self, range: RangeId) -> Result<&RangeData, Barrier> {
         match self.ranges.get(range) {
             None => Err(Barrier::Absent(range)),
+            Some(_) if self.damaged.is_some_and(|damaged| damaged.contains(&range)) => Err(Barrier::Damaged(range)),
             Some(data) if data.is_lent => Err(Barrier::Lent(range)),
             Some(_) if self.held.is_some_and(|held| held.is_stalled(range)) => Err(Barrier::Held),
             Some(data) => Ok(data),

@@ -60,6 +60,7 @@ mod command;
 mod command_replay;
 mod commit;
 mod cross_range;
+pub(super) mod disk_faults;
 mod evict;
 mod execute;
 mod expiry;

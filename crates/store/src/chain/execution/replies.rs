@@ -78,6 +78,8 @@ impl StoreContext {
 pub(super) struct WaitingReplies {
     /// In the order of their sequence numbers.
     queue: VecDeque<WaitingReply>,
+    /// The verdicts on transactions, each with the write that all replicas must first sync (guard D3).
+    unsynced: VecDeque<(Sequence, WaitingReply)>,
     /// When to look for replies that have timed out.
     deadline: Option<Instant>,
 }
@@ -85,7 +87,7 @@ pub(super) struct WaitingReplies {
 impl WaitingReplies {
     #[inline]
     pub fn len(&self) -> usize {
-        self.queue.len()
+        self.queue.len() + self.unsynced.len()
     }
 
     pub fn deadline(&self) -> Option<Instant> {
@@ -93,14 +95,20 @@ impl WaitingReplies {
     }
 
     #[inline]
-    fn push(&mut self, waiting: WaitingReply, ctx: &mut Context) {
+    fn count(&mut self, waiting: &WaitingReply, ctx: &mut Context) {
         if let Response::Reply(reply) = &waiting.reply {
             ctx.shared.load.count_reply(reply, &ctx.shared.env.limits);
         }
         let until = waiting.until(ctx.shared);
         self.deadline = Some(self.deadline.map_or(until, |known| known.min(until)));
         ctx.shared.load.add_reply();
-        self.queue.push_back(waiting);
+    }
+
+    /// Lets the replies whose writes are synced wait like any other.
+    fn release_synced(&mut self, synced: Sequence) {
+        while let Some((_, waiting)) = self.unsynced.pop_front_if(|(needed, _)| *needed <= synced) {
+            self.queue.insert(self.queue.partition_point(|other| other.sequence <= waiting.sequence), waiting);
+        }
     }
 
     /// Sends the replies up to the commit point `clean`. With fewer than the minimum of replicas,
@@ -120,7 +128,7 @@ impl WaitingReplies {
     }
 
     fn rewind_if_empty(&mut self) {
-        if self.queue.is_empty() {
+        if self.len() == 0 {
             prefetch::rewind(&mut self.queue);
             self.deadline = None;
         }
@@ -139,12 +147,17 @@ impl WaitingReplies {
                 waiting.refuse(NotApplied::Held, ctx);
             }
         }
-        let first = self.queue.iter().map(|waiting| waiting.until(ctx.shared)).min();
+        while let Some((_, waiting)) = self.unsynced.pop_front_if(|(_, it)| ctx.instant() >= it.until(ctx.shared)) {
+            waiting.refuse(NotApplied::Held, ctx);
+        }
+        let all = self.queue.iter().chain(self.unsynced.front().map(|(_, waiting)| waiting));
+        let first = all.map(|waiting| waiting.until(ctx.shared)).min();
         self.deadline = first.map(|first| first.max(ctx.instant() + TIMEOUT_RESOLUTION));
     }
 
     /// Fails all replies, because the copy that they were computed on is no longer authoritative.
     pub fn dismiss(&mut self, epoch: Epoch, ctx: &mut Context) {
+        self.release_synced(Sequence(u64::MAX));
         std::mem::take(self).queue.into_iter().for_each(|waiting| waiting.refuse(NotApplied::NotHead(epoch), ctx));
     }
 }
@@ -169,7 +182,23 @@ impl Executor {
         kind: ReplyKind,
         ctx: &mut Context,
     ) {
-        self.replies.push(WaitingReply { to, reply, sequence: replication.applied().sequence, kind }, ctx);
+        let waiting = WaitingReply { to, reply, sequence: replication.applied().sequence, kind };
+        self.replies.count(&waiting, ctx);
+        self.replies.queue.push_back(waiting);
+        self.is_unsettled = true;
+    }
+
+    /// Like [`Executor::reply_later`], for verdicts. They also wait until all replicas have synced the records of transactions so far.
+    pub(super) fn reply_when_synced(
+        &mut self,
+        replication: &Replication,
+        to: ReplyTo,
+        reply: Response,
+        ctx: &mut Context,
+    ) {
+        let waiting = WaitingReply { to, reply, sequence: replication.applied().sequence, kind: ReplyKind::Read };
+        self.replies.count(&waiting, ctx);
+        self.replies.unsynced.push_back((replication.last_ledger_write(), waiting));
         self.is_unsettled = true;
     }
 
@@ -184,6 +213,9 @@ impl Executor {
 
     /// Sends the waiting replies whose writes are clean, if the leases are valid now.
     pub(super) fn send_replies(&mut self, replication: &mut Replication, ctx: &mut Context) {
+        if !self.replies.unsynced.is_empty() {
+            self.replies.release_synced(replication.synced(&ctx.shared.env));
+        }
         let Some(oldest) = self.replies.queue.front().filter(|it| it.sequence <= replication.clean()) else { return };
         if replication.may_reply(ctx) || planted::is(Bug::WaitingUnleased) {
             ctx.shared.delays.note(replication.id(), Phase::Replication, oldest.to.since, ctx.now.instant);

@@ -9,6 +9,7 @@
 //! - The shard still forwards, acknowledges and answers earlier writes.
 //! - Its chain does not change meanwhile: the store interrupts the script and defers the change (`store::scripts`).
 
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +30,7 @@ use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Executor;
 use crate::chain::execution::clones::clone_limits;
 use crate::chain::execution::cross_range::{Access, Claim, Intents};
+use crate::chain::execution::disk_faults::damaged_range;
 use crate::chain::execution::execute::{Blocked, Invocation, require};
 use crate::chain::execution::gate::{Barrier, Findings, Gate};
 use crate::chain::execution::groups::{Cleared, ClearedKeys, GroupView};
@@ -111,6 +113,8 @@ pub struct ScriptJob {
     borrowed: Ranges,
     spans_shard: bool,
     keys_a_step: usize,
+    /// The ranges that the script must not take for empty.
+    damaged: BTreeSet<RangeId>,
     clone_limits: CloneLimits,
     log: ChangeLog,
     now: Now,
@@ -149,6 +153,7 @@ impl ScriptJob {
             intents: &Intents::default(),
             held: None,
             replication: None,
+            damaged: Some(&self.damaged),
             groups: &self.groups,
             cleared: &Cleared::default(),
             keys_a_step: self.keys_a_step,
@@ -177,6 +182,10 @@ impl ScriptJob {
         if let Some(rejection) = scripting.rejection().or(txn.has_escaped().then_some(Rejection::Escaped)) {
             self.log.roll_back(&mut gate);
             reply.respond(rejection.into());
+        }
+        if let Some(Barrier::Damaged(range)) = gate.findings.barrier {
+            self.log.roll_back(&mut gate);
+            reply.respond(damaged_range(range).into());
         }
         if let Some(Barrier::Absent(missed)) = gate.findings.barrier {
             let shard_of = |range| self.groups.shards().shard_of(range);
@@ -291,6 +300,7 @@ impl Executor {
             borrowed: Ranges(RangeMap::new(borrowed)),
             spans_shard: pending.request.spans_shard,
             keys_a_step: ctx.shared.env.limits.keys_a_step,
+            damaged: ctx.shared.env.mesh.damaged_ranges().clone(),
             clone_limits: clone_limits(replication, ctx.shared),
             log: ctx.shared.change_log().fork(home),
             clock,

@@ -6,11 +6,11 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::Change;
 
-const BEHIND: Archiving = Archiving::Behind(Duration::from_millis(200));
+pub(super) const BEHIND: Archiving = Archiving::Behind(Duration::from_millis(200));
 
 impl TestMesh {
     /// Makes everything durable that these nodes have handed to their archives, and delivers the resulting frames.
-    fn sync_archives(&mut self, ids: &[NodeId]) {
+    pub(super) fn sync_archives(&mut self, ids: &[NodeId]) {
         for id in ids {
             let node = self.nodes.get_mut(id).expect("a node");
             let Some((last, _)) = node.unsynced.last() else { continue };
@@ -62,7 +62,7 @@ fn founder(archiving: Archiving) -> TestMesh {
 }
 
 /// Like `founder`, with B as a second serving replica.
-fn pair(archiving: Archiving) -> TestMesh {
+pub(super) fn pair(archiving: Archiving) -> TestMesh {
     let mut mesh = founder(archiving);
     mesh.join(B);
     mesh.sync_all_archives(&[A, B]);
@@ -98,6 +98,9 @@ fn write_through_replies_once_the_write_is_durable_on_all_serving_replicas() {
 #[test]
 fn write_behind_delays_only_the_promotion_of_a_joiner() {
     let mut mesh = founder(BEHIND);
+    mesh.apply(&Command::Configure { key: "replication.factor".into(), value: "1".into() });
+    mesh.adopt_all();
+    mesh.lease(A);
     let set = mesh.submit(A, "SET k v");
     assert!(mesh.ok(set) && mesh.nodes[&A].unsynced.is_empty());
     mesh.join(B);
@@ -175,7 +178,7 @@ fn the_archive_mirrors_the_replica() {
 #[test]
 fn a_small_range_that_is_overwritten_often_is_archived_as_a_snapshot() {
     let limits = Limits { archiving: BEHIND, chunk_bytes: 4 << 10, ..unthrottled() };
-    let mut mesh = TestMesh::with_limits(3, 2, limits).chained(&[A]);
+    let mut mesh = TestMesh::with_limits(3, 1, limits).chained(&[A]);
     mesh.execute(A, &format!("SET other {}", "o".repeat(2_000)));
     for n in 0..300 {
         mesh.execute(A, &format!("SET k{} {}", n % 3, "v".repeat(100 + n)));
@@ -273,7 +276,8 @@ fn an_archived_copy_stays_valid_across_repeated_restarts() {
         let incarnation = mesh.nodes[&A].incarnation;
         mesh.apply(&Command::Admit(candidate(A, incarnation)));
         let holders = vec![Replica { node: A, incarnation, state: ReplicaState::Serving }];
-        let (expected, cause) = (mesh.chain().epoch, Cause::Recalled { from: A, lost: vec![A] });
+        let (expected, cause) =
+            (mesh.chain().epoch, Cause::Recalled { from: A, lost: vec![A], damaged: Vec::new(), is_intact: false });
         mesh.apply(&Command::SetChains(vec![SetChain { range: R, expected, holders, anew: true, cause }]));
     }
     mesh.restart(A);
@@ -285,7 +289,7 @@ fn an_archived_copy_stays_valid_across_repeated_restarts() {
     let asked = Input::Recollect { id: 1, ranges: vec![(R, epoch)] };
     node.store.step(clock(now, node.rate_ppm), asked, &mut effects);
     let copies = vec![(R, Some(archived.applied))];
-    assert!(effects.contains(&Effect::Recollected { id: 1, copies }), "{effects:?}");
+    assert!(effects.contains(&Effect::Recollected { id: 1, copies, health: Default::default() }), "{effects:?}");
 }
 
 /// B held the range before A, which has failed. B's own archive still has its old copy.
@@ -314,7 +318,10 @@ fn an_old_local_copy_does_not_hide_a_newer_one_in_the_shared_archive() {
             effects
         };
         let first = submit(Input::Recollect { id: 1, ranges: vec![(R, epoch)] });
-        assert!(first.contains(&Effect::Recollected { id: 1, copies: Vec::new() }), "{first:?}");
+        assert!(
+            first.contains(&Effect::Recollected { id: 1, copies: Vec::new(), health: Default::default() }),
+            "{first:?}"
+        );
         let lookup = Lookup { range: R, epoch, after: Some(old.0.applied) };
         assert!(first.contains(&Effect::Salvage(vec![lookup])), "{first:?}");
         submit(Input::Salvaged { range: R, epoch, copy: salvaged.cloned().map(Box::new) });

@@ -78,9 +78,7 @@ fn archived_pair() -> TestMesh {
     mesh.join(B);
     for _ in 0..3 {
         mesh.run_for(1);
-        if let Some((number, _)) = mesh.nodes[&B].unsynced.last() {
-            mesh.step(B, Input::Archived(*number));
-        }
+        mesh.sync_all_archives(&[A, B]);
     }
     mesh.promote(B);
     mesh.advance(600);
@@ -220,7 +218,10 @@ fn a_trim_is_one_small_write_whose_sweep_the_next_head_finishes() {
     let digest = mesh.keyspace(B).digest();
     mesh.serving(&[B]);
     mesh.adopt_all();
-    mesh.run_for(1_000);
+    for _ in 0..1_000 {
+        mesh.run_for(1);
+        mesh.sync_all_archives(&[B]);
+    }
     assert_eq!((mesh.keyspace(B).element_count(), mesh.keyspace(B).digest()), (5_001, digest));
 }
 

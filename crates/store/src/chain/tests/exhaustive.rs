@@ -269,7 +269,7 @@ impl State {
                 let node = from.unwrap_or(A);
                 let incarnation = self.mesh.dictionary.roster[&node].node.incarnation;
                 holders = vec![Replica { node, incarnation, state: ReplicaState::Serving }];
-                Cause::BegunAnew { from, lost: Vec::new() }
+                Cause::BegunAnew { from, lost: Vec::new(), damaged: Vec::new() }
             }
             other => unreachable!("{other:?} is no change of a chain"),
         };

@@ -255,29 +255,19 @@ fn a_replica_serves_no_reads_while_its_table_is_older_than_the_heads() {
 }
 
 #[test]
-fn the_records_of_a_move_are_acknowledged_only_once_they_are_durable() {
+fn a_prepare_is_answered_at_once_and_a_probe_or_an_apply_only_once_it_is_durable() {
     let limits = Limits { archiving: Archiving::Behind(Duration::from_secs(60)), ..unthrottled() };
     let mut mesh = TestMesh::with_limits(3, 1, limits).chained(&[A]);
-    let is_awaited = |mesh: &mut TestMesh, ticket| {
-        let waits = mesh.outcome(ticket).is_none();
-        let last = mesh.nodes[&A].unsynced.last().map_or(0, |(number, _)| *number);
-        mesh.step(A, Input::Archived(last));
-        assert!(matches!(mesh.verdict(ticket), Verdict::Prepared(_) | Verdict::Committed));
-        waits
-    };
-    let transact = |mesh: &mut TestMesh, version| {
-        let token = lock(mesh, version, &format!("SET {} 1", key("other", 0)));
-        prepare(mesh, token)
-    };
-    adopt_rule(&mut mesh, RuleState::Joining);
-    assert_eq!(run(&mut mesh, &format!("SET {} 1", key("other", 1))), Reply::ok());
-    let prepared = transact(&mut mesh, 1);
-    assert!(is_awaited(&mut mesh, prepared));
-    adopt_rule(&mut mesh, RuleState::Settled);
-    let applied = send(&mut mesh, resolve_request(Action::Apply, ATTEMPT));
-    assert!(is_awaited(&mut mesh, applied), "the intent dates from the move");
-    let prepared = transact(&mut mesh, 2);
-    assert!(!is_awaited(&mut mesh, prepared));
+    let token = lock(&mut mesh, 0, &format!("SET {} 1", key("other", 0)));
+    let prepared = prepare(&mut mesh, token);
+    assert!(matches!(mesh.verdict(prepared), Verdict::Prepared(_)));
+    for action in [Action::Probe, Action::Apply] {
+        let resolved = send(&mut mesh, resolve_request(action, ATTEMPT));
+        assert_eq!(mesh.outcome(resolved), None);
+        assert_eq!(run(&mut mesh, &format!("SET {} 1", key("other", 1))), Reply::ok(), "other writes do not wait");
+        mesh.sync_archives(&[A]);
+        assert!(matches!(mesh.verdict(resolved), Verdict::Prepared(_) | Verdict::Committed));
+    }
 }
 
 #[test]

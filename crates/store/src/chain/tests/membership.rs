@@ -333,7 +333,7 @@ fn g23_a_higher_generation_drops_the_copy_and_waits() {
     mesh.adopt(C);
     mesh.restart(C);
     mesh.apply(&Command::Admit(candidate(C, Incarnation(2))));
-    mesh.commit(&[(A, ReplicaState::Serving)], Cause::BegunAnew { from: None, lost: vec![C] });
+    mesh.commit(&[(A, ReplicaState::Serving)], Cause::BegunAnew { from: None, lost: vec![C], damaged: Vec::new() });
     mesh.adopt(A);
     mesh.lease(A);
     assert!(!mesh.answers(A));
@@ -350,7 +350,7 @@ pub(super) fn restart_from_dropped_replica(mesh: &mut TestMesh) {
     mesh.adopt(A);
     mesh.restart(A);
     mesh.apply(&Command::Admit(candidate(A, Incarnation(2))));
-    mesh.commit(&[(B, ReplicaState::Serving)], Cause::BegunAnew { from: Some(B), lost: vec![A] });
+    mesh.commit(&[(B, ReplicaState::Serving)], Cause::BegunAnew { from: Some(B), lost: vec![A], damaged: Vec::new() });
 }
 
 #[test]

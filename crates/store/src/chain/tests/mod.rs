@@ -8,6 +8,7 @@ mod command_replay;
 mod commit_requests;
 mod compression;
 mod direct;
+mod durability;
 mod eviction;
 mod exhaustive;
 mod follow;
@@ -86,6 +87,8 @@ pub(super) struct Node {
     pub unsynced: Vec<(u64, Vec<Record>)>,
     /// The records that are durable.
     pub synced: Vec<Record>,
+    /// Whether the disk refuses the frames of the ring.
+    pub refuses_ring: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -173,6 +176,8 @@ impl TestMesh {
             mesh.promote(*joiner);
         }
         mesh.advance(600);
+        members.iter().for_each(|member| mesh.step(*member, Input::FlushArchive));
+        mesh.sync_all_archives(members);
         mesh.lease_all();
         mesh.deliver();
         self
@@ -203,6 +208,7 @@ impl TestMesh {
             counted: Vec::new(),
             unsynced: Vec::new(),
             synced: Vec::new(),
+            refuses_ring: false,
         };
         self.nodes.insert(id, node);
     }
@@ -268,6 +274,11 @@ impl TestMesh {
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
                 Effect::Recall(_) | Effect::CancelRecall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}
             }
+        }
+        let node = self.nodes.get_mut(&id).expect("a node");
+        let is_written = !node.refuses_ring;
+        if node.store.has_ring_writes() && node.store.write_ring(clock(self.now, node.rate_ppm), 0, |_, _| is_written) {
+            self.step(id, Input::Timer);
         }
         // Messages about memory limits arrive at once.
         while let Some((to, message)) = self.nodes.get_mut(&id).expect("a node").store.take_memory_message() {

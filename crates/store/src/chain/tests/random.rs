@@ -460,7 +460,7 @@ impl Run {
         let from = dictionary.newest_copy(chain).map(|former| former.node);
         let node = from.unwrap_or_else(|| *self.mesh.nodes.keys().choose(&mut self.random).expect("a node"));
         let holder = Replica { node, incarnation: self.mesh.nodes[&node].incarnation, state: ReplicaState::Serving };
-        Some((vec![holder], Cause::BegunAnew { from, lost: Vec::new() }))
+        Some((vec![holder], Cause::BegunAnew { from, lost: Vec::new(), damaged: Vec::new() }))
     }
 
     fn check(&self) {

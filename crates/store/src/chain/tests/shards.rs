@@ -60,8 +60,14 @@ impl TestMesh {
     }
 
     fn run_request(&mut self, request: RangeRequest) -> Reply {
-        let ticket = self.submit_in(self.dictionary.chain(request.range()).holders[0].node, request);
+        let chain = self.dictionary.chain(request.range());
+        let head = chain.holders[0].node;
+        let is_last_copy = chain.serving().count() == 1;
+        let ticket = self.submit_in(head, request);
         self.deliver();
+        if is_last_copy {
+            self.sync_all_archives(&[head]);
+        }
         let Some(Outcome::Replied(reply)) = self.outcome(ticket) else { panic!("{:?}", self.outcome(ticket)) };
         reply.clone()
     }
@@ -281,7 +287,7 @@ fn a_shard_recovers_its_other_ranges_if_the_only_archive_has_lost_one() {
     assert!(mesh.offered_copy(A).is_some_and(|stamp| stamp < mesh.dictionary.shard_with(R).base()));
 
     let holders = vec![Replica { node: A, incarnation: Incarnation(2), state: ReplicaState::Serving }];
-    let cause = Cause::Recalled { from: A, lost: vec![A] };
+    let cause = Cause::Recalled { from: A, lost: vec![A], damaged: Vec::new(), is_intact: false };
     mesh.apply(&Command::SetChains(vec![SetChain {
         range: R,
         expected: mesh.chain().epoch,

@@ -78,7 +78,7 @@ impl ActorFuture<SessionActor> for Reading {
             }
             let needs_socket = session.input.read_ahead.is_empty() && !session.core.input_closed;
             if !session.accepts_commands() && session.core.output.is_open() {
-                let watches = session.blocking.is_running() && !session.core.closing;
+                let watches = session.blocking.is_blocked() && !session.core.closing;
                 let reads =
                     !session.core.input_closed && (watches || session.reads_ahead() || session.watches_for_departure());
                 if reads && self.buffer_input(session, context, task) {
@@ -199,7 +199,7 @@ impl Reading {
         let is_over_limit = session.input.read_ahead.held() >= session.core.node.settings.client.query_limit;
         if has_ended {
             session.note_end_of_input(context);
-        } else if session.blocking.is_running() && is_over_limit {
+        } else if session.blocking.is_blocked() && is_over_limit {
             session.core.closing = true;
             session.settle(context);
         }

@@ -324,7 +324,7 @@ impl Session {
             Suspension::None if self.core.pipeline.batch.next_place() > place => statistics.await_current(),
             Suspension::None => statistics.end_command(None),
             Suspension::AfterBatch(_) => statistics.forget_command(),
-            Suspension::Waiting if self.blocking.is_running() => {
+            Suspension::Waiting if self.blocking.is_blocked() => {
                 let lines = statistics.current().map(|current| std::mem::take(&mut current.lines));
                 statistics.show_to_monitors(&lines.unwrap_or_default());
             }

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 
 use super::*;
+use crate::archive::postgres::connection::Access;
 use crate::archive::postgres::server::free_port;
 
 /// Connects and evaluates a boolean expression.

@@ -45,6 +45,7 @@ use locks::{HolderId, Rank};
 pub(super) use overdue::Audit;
 
 use super::Executor;
+use super::disk_faults::{damaged_range, refuses_writes, stalled_archives};
 use super::execute::{Blocked, Invocation, Operation, Status, done, require};
 use super::groups::{is_stale_coordinator, note_cleared};
 use super::memory::{refuse_growth, waits_for_memory};
@@ -121,6 +122,12 @@ impl Executor {
         let whole = Plan { keep: usize::MAX, certain: steps.len(), write_room: usize::MAX, reply_room: usize::MAX };
         let plan = plan.unwrap_or(whole);
         let steps = steps_to_run(steps, plan, ctx.shared.change_log());
+        if ctx.shared.env.mesh.damaged_ranges().contains(&range) {
+            return Ok(ParticipantReply::Refused(damaged_range(range)));
+        }
+        if refuses_writes(replication, ctx) && steps.iter().any(RangeStep::writes) {
+            return Ok(ParticipantReply::Refused(stalled_archives(replication, ctx.shared)));
+        }
         // Staging waits for back pressure before it runs, because an attempt loses its locks if its write is blocked afterwards.
         if steps.iter().any(RangeStep::is_replicated) {
             require(replication.accepts_writes(ctx) && self.has_reply_room(ctx))?;

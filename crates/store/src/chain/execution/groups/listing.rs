@@ -35,7 +35,7 @@ impl Executor {
         self.announce_groups(replication, range, ctx)?;
         let mut listing = self.ranges[range].departing_keys(cursor, count.min(MAX_COUNT), ctx.shared);
         // The last reply follows an empty write, and so leaves only once the writes so far are durable (guard K5).
-        if listing.cursor == 0 && replication.may_commit_before_durable(&ctx.shared.env.limits) {
+        if listing.cursor == 0 && replication.has_unsynced_writes(&ctx.shared.env) {
             require(replication.accepts_writes(ctx))?;
             self.commit_internal(replication, range, Vec::new(), ctx);
         }

@@ -52,7 +52,7 @@ fn recover(mesh: &mut TestMesh) -> [(usize, usize); 3] {
     mesh.adopt(B);
     assert!(mesh.offered_copy(B).is_some(), "B offers no copy");
     let holders = vec![Replica { node: B, incarnation: mesh.nodes[&B].incarnation, state: ReplicaState::Serving }];
-    let cause = Cause::Recalled { from: B, lost: vec![A] };
+    let cause = Cause::Recalled { from: B, lost: vec![A], damaged: Vec::new(), is_intact: false };
     mesh.apply(&Command::SetChains(vec![SetChain {
         range: R,
         expected: mesh.chain().epoch,
@@ -83,7 +83,7 @@ fn restart_joiner(mesh: &mut TestMesh, loaded: &[RangeId]) {
     mesh.restart_from(B, &records, loaded);
     let node = mesh.nodes.get_mut(&B).unwrap();
     node.store.expect_archived(RANGES.into_iter().filter(|range| !loaded.contains(range)));
-    node.store.describe_archive(RANGES.map(metadata).into());
+    node.store.describe_archive(RANGES.map(metadata).into(), node.incarnation);
     node.synced = records;
 }
 

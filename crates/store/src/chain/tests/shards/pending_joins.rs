@@ -15,8 +15,10 @@ fn joining_while_loading(missed: usize, archived: &[RangeId]) -> (TestMesh, Vec<
     mesh.restart_from(B, &records, &[]);
     let store = &mut mesh.nodes.get_mut(&B).unwrap().store;
     store.expect_archived(archived.iter().copied());
-    store
-        .describe_archive(archived.iter().map(|range| (*range, archived_range(&records, *range).unwrap().0)).collect());
+    store.describe_archive(
+        archived.iter().map(|range| (*range, archived_range(&records, *range).unwrap().0)).collect(),
+        Incarnation(1),
+    );
     mesh.serving(&[A]);
     mesh.adopt_all();
     mesh.lease(A);

@@ -5,6 +5,8 @@
 //!   so that a range has one entry for all of them.
 //! - The reply waits until every write that it reflects is clean (guard G11 in docs/internals/protocol.md).
 //!   A fetch does not, because its values are only guesses (guard T21).
+//! - The verdicts that end a transaction or report on it also wait until every replica has synced the
+//!   shard's intents, decisions and fences (guard D3).
 //! - The reply to a numbered batch of prepares goes into the reply log. A batch that is resent after
 //!   an unknown outcome gets that reply or `UNCERTAIN`, and never runs (guard T23).
 
@@ -24,6 +26,7 @@ pub(crate) use resolve::CommitLeases;
 
 use crate::chain::context::Context;
 use crate::chain::execution::Executor;
+use crate::chain::execution::disk_faults::refuses_writes;
 use crate::chain::execution::execute::{
     Admission, Blocked, Invocation, Operation, Status, record_reply, require, take_reply,
 };
@@ -81,6 +84,12 @@ impl Executor {
         }
         require(self.has_reply_room(ctx) && (kind != BatchKind::Resolve || replication.accepts_writes(ctx)))?;
         let is_read = matches!(kind, BatchKind::Snapshot | BatchKind::Fetch);
+        // The transaction then runs in steps, which report a fault of the disks.
+        let refusal = match kind {
+            _ if is_paused => Some(Verdict::Paused),
+            BatchKind::Prepare if refuses_writes(replication, ctx) => Some(Verdict::Declined),
+            _ => None,
+        };
         let mut batch = BatchRun {
             executor: self,
             replication,
@@ -95,7 +104,7 @@ impl Executor {
             if batch.unwritten_bytes >= MAX_WRITE_BYTES {
                 batch.commit(ctx);
             }
-            put_item(&mut verdicts, |output| batch.execute_item((kind, is_paused), item, output, ctx));
+            put_item(&mut verdicts, |output| batch.execute_item((kind, &refusal), item, output, ctx));
         }
         reply.replace(Reply::Bulk(verdicts.freeze()));
         if let Some(id) = invocation.id {
@@ -106,6 +115,10 @@ impl Executor {
         let must_wait = batch.saw_dirty && !batch.replication.is_clean();
         if !is_read {
             self.audit.note_records(ctx);
+        }
+        if kind == BatchKind::Resolve && replication.synced(&ctx.shared.env) < replication.last_ledger_write() {
+            self.reply_when_synced(replication, invocation.reply_to, take_reply(reply), ctx);
+            return Ok(Status::Waiting);
         }
         if admission.may_reply && !must_wait {
             return Ok(Status::Replied);
@@ -119,19 +132,21 @@ impl BatchRun<'_> {
     /// Appends the item's verdict to `output`.
     fn execute_item(
         &mut self,
-        (kind, is_paused): (BatchKind, bool),
+        (kind, refusal): (BatchKind, &Option<Verdict>),
         item: &[u8],
         output: &mut BytesMut,
         ctx: &mut Context,
     ) {
+        if let Some(refusal) = refusal {
+            return refusal.put(output);
+        }
         let start = output.len();
         let tally = ctx.shared.change_log().tally.mark();
         let result = match kind {
-            _ if is_paused => Err(Verdict::Paused),
             BatchKind::Prepare => self.prepare(item, output, ctx),
             BatchKind::Resolve => self.resolve(item, ctx).map(|verdict| verdict.put(output)),
             BatchKind::Snapshot => self.read(item, output, ctx),
-            BatchKind::Fetch => self.fetch(item, output),
+            BatchKind::Fetch => self.fetch(item, output, ctx),
         };
         if let Err(refusal) = result {
             ctx.shared.change_log().tally.roll_back_to(tally);
@@ -171,6 +186,12 @@ impl BatchRun<'_> {
         }
         self.executor.hold_messages(self.replication, self.invocation.range, messages);
     }
+}
+
+/// Checks that none of these ranges has lost its keys (guard D5).
+fn check_intact(mut ranges: impl Iterator<Item = RangeId>, ctx: &Context) -> Result<(), Verdict> {
+    let damaged = ctx.shared.env.mesh.damaged_ranges();
+    if !damaged.is_empty() && ranges.any(|range| damaged.contains(&range)) { Err(Verdict::Declined) } else { Ok(()) }
 }
 
 /// Checks that the keys which a coordinator has assigned to a range by this version of the key groups belong there (guard K3).

@@ -8,7 +8,7 @@ use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
 use keyval_types::RangeId;
 
-use super::{BatchRun, check_groups};
+use super::{BatchRun, check_groups, check_intact};
 use crate::chain::context::Context;
 use crate::chain::execution::Executor;
 use crate::chain::execution::commit::MAX_REUSED_BYTES;
@@ -59,6 +59,7 @@ impl BatchRun<'_> {
             };
             if matches!(share, Share::Commands(commands) if !commands.is_empty()) {
                 check_groups(range, groups, ctx)?;
+                check_intact([range].into_iter(), ctx)?;
             }
             let built = StoredIntent::put_share(range, record, |record| match share {
                 Share::Draft(token) => {

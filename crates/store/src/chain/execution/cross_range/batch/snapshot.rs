@@ -12,7 +12,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_resp::Protocol;
 use keyval_types::RangeId;
 
-use super::{BatchRun, check_groups};
+use super::{BatchRun, check_groups, check_intact};
 use crate::chain::context::Context;
 
 /// Once the reply to a batch is this large, its further reads are left to transactions, which copy no large value.
@@ -20,10 +20,11 @@ const MAX_REPLY_BYTES: usize = 32 << 20;
 
 impl BatchRun<'_> {
     /// Declines a key that is locked, because the prepare would most likely find it changed.
-    pub(super) fn fetch(&self, item: &[u8], output: &mut BytesMut) -> Result<(), Verdict> {
+    pub(super) fn fetch(&self, item: &[u8], output: &mut BytesMut, ctx: &Context) -> Result<(), Verdict> {
         Verdict::Fetched(Bytes::new()).put(output);
         for (range, key) in fetched_keys(item) {
             self.open([range].into_iter())?;
+            check_intact([range].into_iter(), ctx)?;
             if self.executor.is_locked(range, key) || output.len() > MAX_REPLY_BYTES {
                 return Err(Verdict::Declined);
             }
@@ -35,6 +36,7 @@ impl BatchRun<'_> {
     pub(super) fn read(&mut self, item: &[u8], output: &mut BytesMut, ctx: &mut Context) -> Result<(), Verdict> {
         let Snapshot { groups, options, shares } = Snapshot::parse(item).ok_or(Verdict::Declined)?;
         self.open(shares.ranges())?;
+        check_intact(shares.ranges(), ctx)?;
         let start = output.len();
         let tally = ctx.shared.change_log().tally.mark();
         Verdict::Read(Duration::ZERO, Bytes::new()).put(output);

@@ -1,0 +1,128 @@
+//! Checks what survives the loss of all replicas of a range (guards D1 to D6 in docs/internals/protocol.md).
+//!
+//! - `durable`: a range that recovers from one of its last replicas has every acknowledged write. The one exception is a replica
+//!   whose host has lost power while the range had other replicas, or was not meant to have any.
+//! - `verdict`: a recovery that says that nothing was lost has lost nothing.
+//! - `atomic`: no archive from which a range can recover lacks an intent of a transaction that another range has begun to apply.
+
+use std::collections::BTreeMap;
+
+use keyval_dictionary::Dictionary;
+use keyval_engine::commands::cross_range::batch::{Action, Prepare, Resolve, items};
+use keyval_engine::commands::cross_range::{Participants, record_name};
+use keyval_engine::keyspace::Ledger;
+use keyval_messages::cross_range::AttemptId;
+use keyval_messages::ownership::{Cause, Chain};
+use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
+use keyval_store::store::{Archiving, Progress};
+use keyval_types::{Epoch, Generation, Incarnation, NodeId, RangeId, Sequence, Stamp};
+
+use super::{HostState, World};
+
+/// What the rules remember.
+#[derive(Debug, Default)]
+pub(super) struct Durability {
+    /// The last write that a head has acknowledged, for each range.
+    acknowledged: BTreeMap<RangeId, (Generation, Sequence)>,
+    /// The last epoch in which a head has acknowledged a write of that epoch, for each range.
+    written_in: BTreeMap<RangeId, Epoch>,
+    /// The version of the dictionary since which the mesh has had the settings and the drones for several replicas.
+    expects_replicas_since: Option<u64>,
+    /// The anchors of each attempt that has been asked to prepare and not to end, with their generations at that time.
+    prepared: BTreeMap<AttemptId, Vec<(RangeId, Generation)>>,
+}
+
+impl World {
+    fn place_of(&self, node: NodeId) -> Option<&HostState> {
+        self.places.iter().find(|place| place.disk.identity().is_some_and(|identity| identity.node == node))
+    }
+
+    /// Notes that a head has replied, and so may have acknowledged all writes of its shard that are clean.
+    pub(super) fn note_acknowledged(&mut self, range: RangeId, progress: Progress) {
+        let known = self.durability.acknowledged.entry(range).or_default();
+        *known = (*known).max((progress.generation, progress.clean));
+        if progress.applied == (Stamp { epoch: progress.epoch, sequence: progress.clean }) {
+            self.durability.written_in.insert(range, progress.epoch);
+        }
+    }
+
+    /// Notes the settings of a new dictionary, after its chains have been checked.
+    pub(super) fn note_expected_replicas(&mut self, dictionary: &Dictionary) {
+        let since = &mut self.durability.expects_replicas_since;
+        let expects = dictionary.settings.factor > 1 && dictionary.drones().count() > 1;
+        *since = expects.then(|| since.unwrap_or(dictionary.version.0));
+    }
+
+    /// Checks the recovery that has led from `before` to `chain`. Returns whether it must have kept every acknowledged write.
+    pub(super) fn check_recovery(&mut self, range: RangeId, before: &Chain, chain: &Chain) -> bool {
+        let Cause::Recalled { from, lost, damaged, is_intact } = &chain.cause else { return false };
+        let Some(place) = self.place_of(*from) else { return false };
+        let has_served = before.serving().find(|replica| replica.node == *from).filter(|_| lost.contains(from));
+        let is_promised =
+            has_served.is_some_and(|replica| self.has_kept_writes(place, replica.incarnation, (range, before)));
+        let recovered = place.node.as_ref().and_then(|node| node.store_of(range).progress(range));
+        let acknowledged = self.durability.acknowledged.get(&range).filter(|(of, _)| *of == before.generation);
+        if let Some((recovered, (_, acknowledged))) = recovered.zip(acknowledged.copied())
+            && recovered.applied.sequence < acknowledged
+            && recovered.applied != Stamp::default()
+            && (is_promised || *is_intact)
+            && damaged.is_empty()
+        {
+            let what = format!(
+                "range {range} acknowledged writes up to {acknowledged}, but has recovered only {}: {chain:?}",
+                recovered.applied
+            );
+            self.checkers.violate(self.queue.now(), if is_promised { "durable" } else { "verdict" }, what);
+        }
+        is_promised || *is_intact
+    }
+
+    /// Whether a replica must have every write of its chain after a restart.
+    fn has_kept_writes(&self, place: &HostState, incarnation: Incarnation, (range, chain): (RangeId, &Chain)) -> bool {
+        let was_expected = self.durability.expects_replicas_since.is_some_and(|since| since <= chain.changed.0);
+        // Until the last replica has acknowledged a write alone, its host and the one before count as failing together.
+        let has_written_alone =
+            chain.serving().count() == 1 && self.durability.written_in.get(&range) == Some(&chain.epoch);
+        incarnation >= place.rings.intact_since || was_expected && has_written_alone
+    }
+
+    /// Follows a request of a coordinator.
+    pub(super) fn check_intents(&mut self, request: &RangeRequest) {
+        let RangeOperation::Batch(kind, payload) = &request.operation else { return };
+        for item in items(payload) {
+            if *kind == BatchKind::Prepare
+                && let Some(prepare) = Prepare::parse(item)
+                && let Some(participants) = Participants::parse(prepare.participants)
+            {
+                let with_generation = |anchor| Some((anchor, self.newest_chain(anchor)?.generation));
+                let anchors = participants.anchors.iter().filter_map(with_generation).collect();
+                self.durability.prepared.entry(prepare.id).or_insert(anchors);
+            } else if *kind == BatchKind::Resolve
+                && let Some(Resolve { action: action @ (Action::Apply | Action::Abort), id, .. }) = Resolve::parse(item)
+                && let Some(anchors) = self.durability.prepared.remove(&id)
+                && action == Action::Apply
+                && let Some(what) = anchors.into_iter().find_map(|anchor| self.find_unsynced_intent(id, anchor))
+            {
+                self.checkers.violate(self.queue.now(), "atomic", what);
+            }
+        }
+    }
+
+    /// Describes a serving replica whose archive has neither the intent of an attempt nor its outcome. A recovery may ask to apply an
+    /// attempt that has just been cancelled, which the fence then refuses.
+    fn find_unsynced_intent(&self, id: AttemptId, (anchor, generation): (RangeId, Generation)) -> Option<String> {
+        let chain = self.newest_chain(anchor).filter(|chain| chain.generation == generation)?;
+        let places = chain.serving().filter_map(|replica| self.place_of(replica.node));
+        places.filter(|place| place.spec.limits.archiving != Archiving::Off).find_map(|place| {
+            let has = |table| {
+                place.archive.copy(anchor).is_some_and(|(_, keys)| keys.ledger_get(table, &record_name(id)).is_some())
+            };
+            (![Ledger::Intents, Ledger::Decisions, Ledger::Fences].into_iter().any(has)).then(|| {
+                format!(
+                    "{id:?} is applied, but a power cut would take its intent in range {anchor} from {}",
+                    place.name
+                )
+            })
+        })
+    }
+}
