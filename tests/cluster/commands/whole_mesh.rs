@@ -1,10 +1,10 @@
 //! The commands that report on all ranges: `KEYS`, `RANDOMKEY`, `WAIT` and `WAITAOF`.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::client::{Client, Reply};
-use crate::mesh::{Mesh, Plan};
+use crate::mesh::{Mesh, Plan, until};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -71,7 +71,7 @@ fn wait_and_waitaof_count_the_replicas_that_are_left_when_the_earlier_writes_are
     };
     let key =
         (0..).map(|n| format!("key{n}")).find(|key| mesh.holders(0, key)[0] == 0).expect("the node heads a range");
-    let lines = [&format!("SET {key} v"), "WAIT 2 0", "WAITAOF 1 2 0", &format!("GET {key}")];
+    let lines = [&format!("SET {key} v"), "WAIT 2 100", "WAITAOF 1 2 100", &format!("GET {key}")];
     let mut client = connect(&mesh.nodes[0].client);
     assert_eq!(pipeline(&mut client, lines), counts(2));
     assert_eq!(pipeline(&mut connect(&mesh.nodes[0].cluster), lines), counts(2));
@@ -83,9 +83,46 @@ fn wait_and_waitaof_count_the_replicas_that_are_left_when_the_earlier_writes_are
 }
 
 #[test]
-fn waitaof_refuses_to_confirm_a_sync_that_happens_in_the_background() {
-    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
-    let [required, counts] = pipeline(&mut connect(&mesh.nodes[0].client), ["WAITAOF 1 0 0", "WAITAOF 0 0 0"]);
-    assert!(matches!(&required, Reply::Error(text) if text.contains("archive.mode = through")), "{required:?}");
-    assert_eq!(counts, Reply::Array(vec![Reply::Integer(0); 2]));
+fn waitaof_has_the_archives_synced_without_waiting_for_their_window() {
+    let mesh = settled(Plan::of(2, 2).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__ARCHIVE__WINDOW", "60s"));
+    let mut client = connect(&mesh.nodes[0].client);
+    let unsynced = || [0, 1].map(|node| mesh.info(node, "persistence", "archive_behind_bytes"));
+    let counts = |heads, replicas| Reply::Array(vec![Reply::Integer(heads), Reply::Integer(replicas)]);
+    let [.., in_transaction] = pipeline(&mut client, ["SAVE", "SET k v", "MULTI", "WAITAOF 1 1 0", "EXEC"]);
+    assert_eq!(in_transaction, Reply::Array(vec![counts(0, 0)]));
+    assert!(unsynced().iter().all(|bytes| *bytes > 0));
+    assert_eq!(pipeline(&mut client, ["WAITAOF 1 1 0"]), [counts(1, 1)]);
+    assert_eq!(unsynced(), [0, 0]);
+    assert_eq!(pipeline(&mut client, ["WAITAOF 1 2 1000"]), [counts(1, 1)]);
+}
+
+#[test]
+fn wait_blocks_until_its_timeout_its_replica_an_unblock_or_the_end_of_its_connection() {
+    let mut mesh = Mesh::of(Plan::of(1, 2));
+    let until_blocked = |mesh: &Mesh, count| {
+        until("so many clients are blocked", Duration::from_secs(30), || {
+            mesh.info(0, "clients", "blocked_clients") == count
+        });
+    };
+    let mut client = connect(&mesh.nodes[0].client);
+    let begun = Instant::now();
+    assert_eq!(pipeline(&mut client, ["WAIT 1 300"]), [Reply::Integer(0)]);
+    assert!(begun.elapsed() >= Duration::from_millis(300));
+
+    let id = client.ask(&["CLIENT", "ID"]).expect("a reply").text().expect("a number");
+    client.send(&["WAIT", "1", "0"]).expect("sent");
+    until_blocked(&mesh, 1);
+    assert_eq!(mesh.ask(0, &["CLIENT", "UNBLOCK", &id]).expect("a reply"), Reply::Integer(1));
+    assert_eq!(client.reply().expect("a reply"), Reply::Integer(0));
+
+    client.send(&["WAIT", "1", "0"]).expect("sent");
+    until_blocked(&mesh, 1);
+    drop(client);
+    until_blocked(&mesh, 0);
+
+    let mut client = connect(&mesh.nodes[0].client);
+    client.send(&["WAIT", "1", "0"]).expect("sent");
+    until_blocked(&mesh, 1);
+    mesh.add(0);
+    assert_eq!(client.reply().expect("a reply"), Reply::Integer(1));
 }

@@ -188,11 +188,10 @@ fn compaction_takes_little_memory_and_delays_no_client() {
 /// A distinctive value that can be found in the archive's files.
 const MARKED: &[u8] = b"the one value of which a byte is to be changed on the disk";
 
-/// The offsets of [`MARKED`] in a file.
-fn marked_offsets(file: &Path) -> Vec<usize> {
+/// The offsets of a value in a file.
+pub(super) fn offsets_of(value: &[u8], file: &Path) -> Vec<usize> {
     let bytes = fs::read(file).expect("a file");
-    let is_it = |place: &usize| bytes[*place..].starts_with(MARKED);
-    (0..bytes.len()).filter(|place| bytes[*place] == MARKED[0]).filter(is_it).collect()
+    (0..bytes.len()).filter(|place| bytes[*place] == value[0] && bytes[*place..].starts_with(value)).collect()
 }
 
 #[test]
@@ -208,14 +207,14 @@ fn a_damaged_archive_is_repaired_from_another_replica() {
     let files = [Embedded::FILE, Embedded::ANNEX].map(|file| mesh.nodes[node].data_dir.join("archive").join(file));
     until("the value is in a compacted file", Duration::from_secs(60), || {
         mesh.info(node, "persistence", "archive_behind_bytes") == 0
-            && files.iter().any(|file| !marked_offsets(file).is_empty())
+            && files.iter().any(|file| !offsets_of(MARKED, file).is_empty())
     });
     let before = backup::verify(&mesh);
     mesh.terminate(node);
     until("the process has exited", Duration::from_secs(20), || mesh.is_gone(node));
     for path in &files {
         let file = OpenOptions::new().write(true).open(path).expect("its archive");
-        for place in marked_offsets(path) {
+        for place in offsets_of(MARKED, path) {
             file.write_all_at(b"#", place as u64 + 4).expect("it can be written");
         }
     }

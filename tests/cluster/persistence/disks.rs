@@ -20,14 +20,14 @@ const MIN_FAULT_DURATION: Duration = Duration::from_secs(2);
 const VALUE: usize = 2 << 20;
 
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+pub(super) enum Fault {
     Full,
     ReadOnly,
     Stalled,
 }
 
-/// A small file system, mounted at this folder.
-struct Disk(PathBuf);
+/// A small file system: the folder at which it is mounted, and its image.
+pub(super) struct Disk(PathBuf, PathBuf);
 
 fn run(line: &[&str], path: &Path) -> bool {
     Command::new(line[0]).args(&line[1..]).arg(path).output().is_ok_and(|output| output.status.success())
@@ -35,13 +35,30 @@ fn run(line: &[&str], path: &Path) -> bool {
 
 impl Disk {
     fn mount(image: &Path, folder: PathBuf) -> Option<Self> {
-        File::create(image).and_then(|file| file.set_len(64 << 20)).expect("a file");
-        fs::create_dir_all(&folder).expect("a folder");
-        let mount = ["mount", "-o", "loop", image.to_str().expect("text")];
-        (run(&["mkfs.ext4", "-q"], image) && run(&mount, &folder)).then(|| Self(folder))
+        Self::mount_of(96 << 20, image, folder)
     }
 
-    fn set(&self, fault: Fault, is_bad: bool) {
+    pub fn mount_of(bytes: u64, image: &Path, folder: PathBuf) -> Option<Self> {
+        File::create(image).and_then(|file| file.set_len(bytes)).expect("a file");
+        fs::create_dir_all(&folder).expect("a folder");
+        let mount = ["mount", "-o", "loop", image.to_str().expect("text")];
+        (run(&["mkfs.ext4", "-q"], image) && run(&mount, &folder)).then(|| Self(folder, image.to_owned()))
+    }
+
+    /// Makes the file system write nothing more to its image, not even its journal (`EXT4_IOC_SHUTDOWN`).
+    pub fn cut_power(&self) {
+        let shutdown =
+            "import fcntl, os, struct, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, struct.pack('I', 2))";
+        assert!(run(&["python3", "-c", shutdown], &self.0));
+    }
+
+    /// Mounts what the image had at the power cut.
+    pub fn mount_again(&self) {
+        until("the file system is unmounted", PATIENCE, || run(&["umount"], &self.0));
+        assert!(run(&["mount", "-o", "loop", self.1.to_str().expect("text")], &self.0));
+    }
+
+    pub fn set(&self, fault: Fault, is_bad: bool) {
         let filler = self.0.join("filler");
         match fault {
             Fault::Full if is_bad => {
@@ -79,7 +96,7 @@ fn set(mesh: &Mesh, key: &str, value: &str) -> String {
     }
 }
 
-fn skip() {
+pub(super) fn skip() {
     assert!(std::env::var("CI").as_deref() != Ok("true"), "no file system can be mounted here, which CI requires");
     eprintln!("skipped: no file system can be mounted here");
 }

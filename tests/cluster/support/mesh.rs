@@ -297,6 +297,12 @@ impl Mesh {
         until_gone(&self.nodes[node]);
     }
 
+    /// Like [`Mesh::kill`], for several nodes at one instant.
+    pub fn kill_together(&self, nodes: &[usize]) {
+        nodes.iter().for_each(|node| signal(self.nodes[*node].pid, Signal::KILL));
+        nodes.iter().for_each(|node| until_gone(&self.nodes[*node]));
+    }
+
     /// SIGTERM.
     pub fn terminate(&self, node: usize) {
         signal(self.nodes[node].pid, Signal::TERM);
