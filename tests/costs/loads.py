@@ -16,6 +16,7 @@ PRICES = {
     "instructions": 0.0005,
     "sends": 6.0,
     "reads": 1.3,
+    "file_writes": 2.0,
     "polls": 1.0,
     "signals": 1.5,
     "sleeps": 3.0,

@@ -35,7 +35,7 @@
 enum { MAX_THREADS = 1023, MAX_DESCRIPTORS = 4096, SECOND = 1000000000 };
 
 // In the order of COUNTS in world.py. A signal is a write to another thread's eventfd.
-enum Count { SENDS, READS, POLLS, SIGNALS, SLEEPS, WAKEUPS, BYTES, CLOCKS };
+enum Count { SENDS, READS, POLLS, SIGNALS, SLEEPS, WAKEUPS, BYTES, CLOCKS, FILE_WRITES };
 
 enum Order { RUN = 'g', START_COUNTING = 's', ZERO_COUNTS = 'z', DUMP_COUNTS = 'd' };
 
@@ -119,6 +119,13 @@ ssize_t writev(int descriptor, const struct iovec *parts, int part_count) {
   REAL(writev);
   enum Count kind = kind_of_write(descriptor, 0);
   return count_write(kind, real(descriptor, parts, part_count));
+}
+
+// An event loop writes its ring to the page cache, which does not block.
+ssize_t pwrite64(int descriptor, const void *bytes, size_t length, off64_t offset) {
+  REAL(pwrite64);
+  if (scheduler) count(FILE_WRITES, 1, 2000);
+  return real(descriptor, bytes, length, offset);
 }
 
 ssize_t send(int descriptor, const void *bytes, size_t length, int flags) {

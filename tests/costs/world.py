@@ -18,7 +18,7 @@ from pathlib import Path
 import callgrind
 from client import Client, Failure
 
-COUNTS = ("sends", "reads", "polls", "signals", "sleeps", "wakeups", "bytes", "clocks")
+COUNTS = ("sends", "reads", "polls", "signals", "sleeps", "wakeups", "bytes", "clocks", "file_writes")
 
 RUN = b"g"
 START_COUNTING = b"s"
