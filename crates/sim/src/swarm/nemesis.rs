@@ -9,6 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use keyval_store::store::Archiving;
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
@@ -587,6 +588,11 @@ impl Nemesis {
 
     /// Kills every running node. Half the time, `late` stays away long enough for its ranges to recover without it.
     fn kill_all(&mut self, world: &mut World, running: &[Host], late: Host) {
+        if let Archiving::Behind(delay) = world.places[late.0].spec.limits.archiving
+            && self.random.gen_ratio(1, 3)
+        {
+            return self.kill_in_turn(world, late, delay);
+        }
         // All processes crash, or all hosts lose power, or some do each.
         let share = [0.0, 1.0, 0.5][self.random.gen_range(0..3)];
         for host in running {
@@ -596,6 +602,16 @@ impl Nemesis {
         if self.random.gen_ratio(1, 2) {
             self.postpone_undo(world, |undo| matches!(undo, Undo::Start(host) if host == late));
         }
+    }
+
+    /// Kills one node, and cuts the power of the others while those have just written alone (guard D2).
+    fn kill_in_turn(&mut self, world: &mut World, first: Host, flush_delay: Duration) {
+        self.kill(world, first, false);
+        self.wait_during(world, world.current_settings().timing.failure_timeout * 3);
+        world.wake_clients();
+        self.wait_during(world, flush_delay / 2);
+        let running: Vec<Host> = world.hosts().filter(|host| world.places[host.0].runs()).collect();
+        running.into_iter().for_each(|host| self.kill(world, host, true));
     }
 
     /// Makes the selected faults last for 15 to 45 s from now.

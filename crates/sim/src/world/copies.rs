@@ -23,7 +23,8 @@ pub(super) struct Joins(BTreeMap<(NodeId, RangeId), Join>);
 #[derive(Clone, Copy, Debug)]
 struct Join {
     epoch: Epoch,
-    /// The stamp in the joiner's first `Hello`.
+    /// The receiver of the joiner's first `Hello`, and the stamp in it.
+    predecessor: NodeId,
     applied: Stamp,
     has_old_copy: bool,
     is_rewind_tried: bool,
@@ -62,7 +63,10 @@ impl World {
         match (message, join) {
             (&ChainMessage::Hello { applied, .. }, None) => {
                 let has_old_copy = keeps_shard(store, range) && !has_memory_limit(store);
-                self.joins.0.insert((me, range), Join { epoch, applied, has_old_copy, is_rewind_tried: false });
+                self.joins.0.insert(
+                    (me, range),
+                    Join { epoch, predecessor: to, applied, has_old_copy, is_rewind_tried: false },
+                );
                 None
             }
             (ChainMessage::Received { .. }, Some(join)) => {
@@ -71,7 +75,9 @@ impl World {
                     .then(|| ("old_copies", format!("{me:?} has dropped its copy of shard {range} for a full copy")))
             }
             (ChainMessage::Chunk { part: 0, .. } | ChainMessage::Records { part: 0, .. }, Some(join)) => {
-                let is_needless = !join.is_rewind_tried && is_divergent(store, range, join.applied);
+                // Any other replica is only ever asked for a full copy (guard H7).
+                let is_needless =
+                    me == join.predecessor && !join.is_rewind_tried && is_divergent(store, range, join.applied);
                 is_needless
                     .then(|| ("rewinds", format!("{to:?} gets a full copy of shard {range} at {}", join.applied)))
             }

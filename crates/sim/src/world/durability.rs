@@ -1,7 +1,8 @@
 //! Checks what survives the loss of all replicas of a range (guards D1 to D6 in docs/internals/protocol.md).
 //!
 //! - `durable`: a range that recovers from one of its last replicas has every acknowledged write. The one exception is a replica
-//!   whose host has lost power while the range had other replicas, or was not meant to have any.
+//!   whose host has lost power while the range had other replicas, or was not meant to have any. So the last replica has
+//!   synced each write that it acknowledges.
 //! - `verdict`: a recovery that says that nothing was lost has lost nothing.
 //! - `atomic`: no archive from which a range can recover lacks an intent of a transaction that another range has begun to apply.
 
@@ -15,7 +16,7 @@ use keyval_messages::cross_range::AttemptId;
 use keyval_messages::ownership::{Cause, Chain};
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
 use keyval_store::store::{Archiving, Progress};
-use keyval_types::{Epoch, Generation, Incarnation, NodeId, RangeId, Sequence, Stamp};
+use keyval_types::{Generation, NodeId, RangeId, Sequence, Stamp};
 
 use super::{HostState, World};
 
@@ -24,8 +25,8 @@ use super::{HostState, World};
 pub(super) struct Durability {
     /// The last write that a head has acknowledged, for each range.
     acknowledged: BTreeMap<RangeId, (Generation, Sequence)>,
-    /// The last epoch in which a head has acknowledged a write of that epoch, for each range.
-    written_in: BTreeMap<RangeId, Epoch>,
+    /// The last write that a head has acknowledged as the only replica of a range that should have several, with that head.
+    acknowledged_alone: BTreeMap<RangeId, (NodeId, (Generation, Sequence))>,
     /// The version of the dictionary since which the mesh has had the settings and the drones for several replicas.
     expects_replicas_since: Option<u64>,
     /// The anchors of each attempt that has been asked to prepare and not to end, with their generations at that time.
@@ -41,9 +42,30 @@ impl World {
     pub(super) fn note_acknowledged(&mut self, range: RangeId, progress: Progress) {
         let known = self.durability.acknowledged.entry(range).or_default();
         *known = (*known).max((progress.generation, progress.clean));
-        if progress.applied == (Stamp { epoch: progress.epoch, sequence: progress.clean }) {
-            self.durability.written_in.insert(range, progress.epoch);
+        // Until the last replica has acknowledged a write alone, its host and the one before count as failing together.
+        if progress.applied == (Stamp { epoch: progress.epoch, sequence: progress.clean })
+            && let Some(chain) = self.newest_chain(range).filter(|chain| chain.epoch == progress.epoch)
+            && chain.serving().count() == 1
+            && self.durability.expects_replicas_since.is_some_and(|since| since <= chain.changed.0)
+        {
+            let head = chain.holders[0].node;
+            self.durability.acknowledged_alone.insert(range, (head, (progress.generation, progress.clean)));
+            if let Some(synced) = self.last_synced(head, range).filter(|synced| *synced < progress.clean) {
+                let what = format!(
+                    "the last replica of range {range} acknowledges {}, and has synced {synced}",
+                    progress.clean
+                );
+                self.checkers.violate(self.queue.now(), "durable", what);
+            }
         }
+    }
+
+    /// The last write of a range's shard that a node's own archive has.
+    fn last_synced(&self, node: NodeId, range: RangeId) -> Option<Sequence> {
+        let place = self.place_of(node).filter(|place| !place.spec.limits.shared)?;
+        let shard = place.node.as_ref()?.store_of(range).dictionary()?.shard_with(range);
+        let synced = shard.ranges().iter().map(|range| Some(place.archive.copy(*range)?.0.applied.sequence));
+        synced.collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 
     /// Notes the settings of a new dictionary, after its chains have been checked.
@@ -58,32 +80,28 @@ impl World {
         let Cause::Recalled { from, lost, damaged, is_intact } = &chain.cause else { return false };
         let Some(place) = self.place_of(*from) else { return false };
         let has_served = before.serving().find(|replica| replica.node == *from).filter(|_| lost.contains(from));
-        let is_promised =
-            has_served.is_some_and(|replica| self.has_kept_writes(place, replica.incarnation, (range, before)));
-        let recovered = place.node.as_ref().and_then(|node| node.store_of(range).progress(range));
-        let acknowledged = self.durability.acknowledged.get(&range).filter(|(of, _)| *of == before.generation);
-        if let Some((recovered, (_, acknowledged))) = recovered.zip(acknowledged.copied())
-            && recovered.applied.sequence < acknowledged
+        let has_kept_power = has_served.is_some_and(|replica| replica.incarnation >= place.rings.intact_since);
+        let acknowledged = self.durability.acknowledged.get(&range).copied();
+        let alone = self.durability.acknowledged_alone.get(&range).filter(|(head, _)| head == from);
+        let (rule, promised) = match (has_kept_power, *is_intact) {
+            (true, _) => ("durable", acknowledged),
+            (false, true) => ("verdict", acknowledged),
+            (false, false) => ("durable", alone.filter(|_| has_served.is_some()).map(|(_, write)| *write)),
+        };
+        if let Some(recovered) = place.node.as_ref().and_then(|node| node.store_of(range).progress(range))
+            && let Some((generation, promised)) = promised
+            && generation == before.generation
+            && recovered.applied.sequence < promised
             && recovered.applied != Stamp::default()
-            && (is_promised || *is_intact)
             && damaged.is_empty()
         {
             let what = format!(
-                "range {range} acknowledged writes up to {acknowledged}, but has recovered only {}: {chain:?}",
+                "range {range} acknowledged writes up to {promised}, but has recovered only {}: {chain:?}",
                 recovered.applied
             );
-            self.checkers.violate(self.queue.now(), if is_promised { "durable" } else { "verdict" }, what);
+            self.checkers.violate(self.queue.now(), rule, what);
         }
-        is_promised || *is_intact
-    }
-
-    /// Whether a replica must have every write of its chain after a restart.
-    fn has_kept_writes(&self, place: &HostState, incarnation: Incarnation, (range, chain): (RangeId, &Chain)) -> bool {
-        let was_expected = self.durability.expects_replicas_since.is_some_and(|since| since <= chain.changed.0);
-        // Until the last replica has acknowledged a write alone, its host and the one before count as failing together.
-        let has_written_alone =
-            chain.serving().count() == 1 && self.durability.written_in.get(&range) == Some(&chain.epoch);
-        incarnation >= place.rings.intact_since || was_expected && has_written_alone
+        has_kept_power || *is_intact
     }
 
     /// Follows a request of a coordinator.
