@@ -103,7 +103,7 @@ pub(super) fn skip() {
 
 /// Injects each disk fault in turn. There is one replica, so whatever survives the final kill came from that disk.
 /// `expected_reply` is the start of the reply to a write during the fault.
-fn assert_survives_disk_faults(mode: &str, expected_reply: &str) {
+fn assert_survives_disk_faults(mode: &str, faults: &[Fault], expected_reply: &str) {
     let plan = Plan::of(2, 1).spread().with("KEYVAL__ARCHIVE__MODE", mode);
     let mut mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "1s").with("KEYVAL__MESH__RANGES", "16"));
     let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join("node-3/archive")) else {
@@ -118,7 +118,7 @@ fn assert_survives_disk_faults(mode: &str, expected_reply: &str) {
         mesh.holders(0, &tag) == [node]
     });
     let (incarnation, value, mut acknowledged) = (mesh.incarnation(0, node), "v".repeat(VALUE), Vec::new());
-    for fault in [Fault::Full, Fault::ReadOnly, Fault::Stalled] {
+    for fault in faults.iter().copied() {
         let (during, after) = (format!("{tag}{fault:?}"), format!("{tag}after {fault:?}"));
         disk.set(fault, true);
         let (begun, answer) = (Instant::now(), set(&mesh, &during, &value));
@@ -154,16 +154,36 @@ fn assert_survives_disk_faults(mode: &str, expected_reply: &str) {
 #[test]
 #[ignore = "slow: make test-long"]
 fn write_behind_accepts_writes_during_a_disk_fault_and_archives_them_afterwards() {
-    assert_survives_disk_faults("behind", "OK");
+    assert_survives_disk_faults("behind", &[Fault::Full, Fault::ReadOnly], "OK");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
 fn write_through_acknowledges_no_write_during_a_disk_fault() {
-    assert_survives_disk_faults("through", "UNCERTAIN");
+    assert_survives_disk_faults("through", &[Fault::Full, Fault::ReadOnly, Fault::Stalled], "UNCERTAIN");
 }
 
 const PATIENCE: Duration = Duration::from_secs(40);
+
+/// A frozen file system also blocks the writes to the ring, and with them the node's worker.
+#[test]
+#[ignore = "slow: make test-long"]
+fn the_other_replica_takes_over_from_a_frozen_disk() {
+    let mut mesh = Mesh::of(Plan::of(2, 2).spread().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join("node-3/archive")) else {
+        return skip();
+    };
+    let node = mesh.add(0);
+    mesh.until_well(0, 3, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
+    assert!(keys().any(|key| mesh.holders(0, &key)[0] == node));
+
+    disk.set(Fault::Stalled, true);
+    until("the other nodes take writes", PATIENCE, || all_writes_succeed(&mesh, 0, "new"));
+    disk.set(Fault::Stalled, false);
+    mesh.until_well(0, 3, PATIENCE);
+    assert!(keys().all(|key| mesh.ask(node, &["GET", &key]).expect("a reply") == Reply::Bulk("new".into())));
+}
 
 #[test]
 fn the_trace_of_a_slow_write_names_the_replica_whose_disk_stalled() {
@@ -280,7 +300,9 @@ fn a_full_disk_shows_in_info_and_the_exit_code_and_the_node_still_starts_and_ser
     until("they are archived", PATIENCE, || reports(&mesh, "ok", false));
 
     disk.set(Fault::Full, true);
-    assert_eq!(set(&mesh, "unsaved", &"v".repeat(4 * VALUE)), "OK");
+    let unsaved = "v".repeat(VALUE);
+    let unsaved_keys = ["a", "b", "c", "d"];
+    unsaved_keys.iter().for_each(|key| assert_eq!(set(&mesh, key, &unsaved), "OK"));
     until("INFO reports the failure", PATIENCE, || reports(&mesh, "err", true));
     mesh.terminate(node);
     assert_eq!(mesh.ended(node), Some(1));
@@ -293,8 +315,10 @@ fn a_full_disk_shows_in_info_and_the_exit_code_and_the_node_still_starts_and_ser
         let is_saved =
             |key: String| mesh.ask(node, &["GET", &key]).is_ok_and(|reply| reply == Reply::Bulk(saved.clone()));
         until("it serves what was archived", PATIENCE, || keys().all(is_saved));
-        assert_eq!(set(&mesh, "later", &"v".repeat(4 * VALUE)), "OK");
-        until("INFO reports the failure", PATIENCE, || reports(&mesh, "err", true));
+        let from_ring = |key: &&str| mesh.ask(node, &["GET", key]).expect("a reply") == Reply::Bulk(unsaved.clone());
+        assert!(unsaved_keys.iter().all(from_ring));
+        assert_ne!(set(&mesh, "later", "1"), "OK");
+        until("INFO reports the failure", PATIENCE, || persistence(&mesh, node).contains("aof_last_write_status:err"));
         if let Fault::Full = fault {
             mesh.kill(node);
             until("the process has exited", PATIENCE, || mesh.is_gone(node));

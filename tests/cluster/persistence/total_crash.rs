@@ -130,15 +130,24 @@ fn write_through_loses_nothing() {
 
 fn kill_one_copy_and_cut_the_power_of_the_other(nodes: usize) {
     let Some(mut hosts) = Hosts::start(nodes, "behind", true) else { return };
+    hosts.mesh.ctl(0, &["config", "set", "replication.repair_after", "10m"]).expect("it is set");
     for round in 0..rounds(2) {
-        // The replicas' roles alternate. A spread mesh would repair the first loss at once.
-        hosts.mesh.ctl(0, &["config", "set", "replication.repair_after", "10m"]).expect("it is set");
+        // The replicas' roles alternate.
         let replicas = hosts.mesh.holders(0, "counter:1");
         let (first, second) = (replicas[round % 2], replicas[1 - round % 2]);
         let others = hosts.mesh.others(first);
-        hosts.end_under_load(round, &others, &[first], false);
+        // A spread mesh replaces a process that has exited at once. So there the node falls silent first, as on a dead host.
+        let is_spread = hosts.mesh.ctl(0, &["map"]).expect("a map")["runs"].as_array().expect("a list").len() > 1;
+        if is_spread {
+            hosts.mesh.pause(first);
+        } else {
+            hosts.end_under_load(round, &others, &[first], false);
+        }
         until("one replica is left", PATIENCE, || hosts.mesh.holders(second, "counter:1") == [second]);
         hosts.end_under_load(round, &others, &[second], true);
+        if is_spread {
+            hosts.mesh.kill_together(&[first]);
+        }
         assert_eq!(hosts.recover(&[second, first], 0).0, [""; 0], "round {round}");
     }
 }
