@@ -20,7 +20,11 @@ impl Worker {
         store.write_ring(start, archive.rings.salt(), |offset, frame| {
             // Until the archive's thread has opened the rings, every write waits for a sync.
             let Some(file) = archive.ring_files.get().and_then(|files| files.get(self.number)) else { return false };
+            // A worker that waits for its disk hangs. Within a step, it would be excused as busy with a long operation.
+            let steps = &node.steps[self.number];
+            steps.toggle();
             let result = file.write_all_at(frame, offset);
+            steps.toggle();
             // The kernel holds up a write to the cache only if the disk is far behind.
             let took = node.environment.instant().since(start.instant);
             if took >= MIN_REPORTED_WRITE {

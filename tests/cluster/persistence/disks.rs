@@ -179,7 +179,7 @@ fn the_other_replica_takes_over_from_a_frozen_disk() {
     assert!(keys().any(|key| mesh.holders(0, &key)[0] == node));
 
     disk.set(Fault::Stalled, true);
-    until("the other nodes take writes", PATIENCE, || all_writes_succeed(&mesh, 0, "new"));
+    until("the other nodes take writes", Duration::from_secs(15), || all_writes_succeed(&mesh, 0, "new"));
     disk.set(Fault::Stalled, false);
     mesh.until_well(0, 3, PATIENCE);
     assert!(keys().all(|key| mesh.ask(node, &["GET", &key]).expect("a reply") == Reply::Bulk("new".into())));
