@@ -120,12 +120,17 @@ fn a_key_that_is_written_again_and_again_fills_neither_disk_nor_memory() {
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
     let (mut client, value, mut most) = (mesh.client(0), "v".repeat(1_000), 0);
     let writes = number_from_environment("KEYVAL_KEYS", 100_000);
+    let data_dir = &mesh.nodes[0].data_dir;
+    let ring_bytes = 16 << 20;
+    until("the ring has its size", Duration::from_secs(10), || {
+        bytes_in(&data_dir.join("archive/ring.0")) == ring_bytes
+    });
     for _ in 0..writes / 500 {
         (0..500).for_each(|_| client.send(&["SET", "one", &value]).expect("it is sent"));
         (0..500).for_each(|_| assert_eq!(client.reply().expect("a reply").text().as_deref(), Some("OK")));
-        most = most.max(bytes_in(&mesh.nodes[0].data_dir));
+        most = most.max(bytes_in(data_dir) - ring_bytes);
     }
-    eprintln!("{writes} writes of 1,000 bytes: the directory had {most} bytes at most");
+    eprintln!("{writes} writes of 1,000 bytes: the directory had {most} bytes at most besides its ring");
     assert!(most < 16 << 20, "{most}");
     until("the memory usage is reported", Duration::from_secs(10), || {
         mesh.info(0, "memory", "used_memory_dataset") >= 1_000
