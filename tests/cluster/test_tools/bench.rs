@@ -16,10 +16,14 @@ fn bench(folder: &Path, valkey: &str, arguments: &[&str]) -> Output {
 
 /// What a quick run of one part prints, followed by the pages with its results.
 fn measure(part: &str, filter: &str) -> String {
+    measure_for("1", part, filter)
+}
+
+fn measure_for(seconds: &str, part: &str, filter: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let page = folder.path().join("performance.md");
     fs::write(&page, include_str!("../../../docs/performance.md")).unwrap();
-    let run = ["run", part, "--quick", "--rounds", "1", "--seconds", "1", "--filter", filter, "--out", "run.json"];
+    let run = ["run", part, "--quick", "--rounds", "1", "--seconds", seconds, "--filter", filter, "--out", "run.json"];
     let mut text = String::new();
     for arguments in [&run[..], &["report", "run.json", "--into", "."]] {
         let output = bench(folder.path(), "", arguments);
@@ -88,7 +92,9 @@ fn a_job_queue_that_is_not_installed_is_skipped_with_an_install_hint() {
 
 #[test]
 fn a_single_cross_range_load_is_measured() {
-    assert_has(&measure("cross-range", "MSETNX"), &["MSETNX of two keys pipeline=1", "| MSETNX of two keys | 50 |"]);
+    // The fifty transactions advance together, so on a busy core a debug build may finish none within a second.
+    let text = measure_for("4", "cross-range", "MSETNX");
+    assert_has(&text, &["MSETNX of two keys pipeline=1", "| MSETNX of two keys | 50 |"]);
 }
 
 #[test]
