@@ -134,7 +134,8 @@ fn kill_one_copy_and_cut_the_power_of_the_other(nodes: usize) {
     for round in 0..rounds(2) {
         // The replicas' roles alternate.
         let replicas = hosts.mesh.holders(0, "counter:1");
-        let (first, second) = (replicas[round % 2], replicas[1 - round % 2]);
+        let first = replicas[round % 2];
+        let second = replicas[1 - round % 2];
         let others = hosts.mesh.others(first);
         // A spread mesh replaces a process that has exited at once. So there the node falls silent first, as on a dead host.
         let is_spread = hosts.mesh.ctl(0, &["map"]).expect("a map")["runs"].as_array().expect("a list").len() > 1;

@@ -2,12 +2,12 @@
 //!
 //! - A range of database 0 runs a command only if its keys belong there and cannot be at their sources (guards K1 and K2).
 //! - A head takes part in a transaction, or runs a command on all its keys, only under the sender's version of the table (guard K3).
+//! - A listing ends only once the source's earlier writes are synced (guard K5).
 //! - A replica serves no reads while its table is older than its head's.
-//! - While keys move, the records of transactions are acknowledged only once they are durable (guard K5).
 //!
 //! `view` is the adopted table, and `cleared` the keys that are known to be absent at their sources. `fence` checks commands, `cascade`
 //! keeps a session in order behind a relocated command, `listing` serves the sweep, and `local` moves keys within a shard.
-//! The last two rules are replication's.
+//! The last rule is replication's.
 
 mod cascade;
 mod cleared;
