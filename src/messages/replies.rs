@@ -77,22 +77,31 @@ impl<'a> ReplyEntry<'a> {
     /// Appends the entry's encoding.
     #[inline]
     pub fn put(&self, text: &mut impl BufMut) {
-        put_number(text, self.sequence.0);
-        text.put_u64(self.node.0);
+        // The header has about fifteen single bytes, and appending each to a growable buffer would cost a call.
+        let mut header = [0; MAX_HEADER_BYTES];
+        let mut free = &mut header[..];
+        put_number(&mut free, self.sequence.0);
+        free.put_u64(self.node.0);
         for number in [self.incarnation.0, self.source.into(), self.number, self.number - self.low_water] {
-            put_number(text, number);
+            put_number(&mut free, number);
         }
-        match self.reply {
-            StoredReply::Ok => text.put_u8(OK),
-            StoredReply::Null => text.put_u8(NULL),
-            StoredReply::Integer(integer) => {
-                text.put_u8(INTEGER);
-                put_number(text, ((integer << 1) ^ (integer >> 63)).cast_unsigned());
-            }
-            StoredReply::Bulk(bytes) => put_payload(text, BULK, bytes),
-            StoredReply::Cbor(bytes) => put_payload(text, CBOR, bytes),
-            StoredReply::TooLarge => text.put_u8(TOO_LARGE),
-            StoredReply::Floor => text.put_u8(FLOOR),
+        let (kind, number, payload) = match self.reply {
+            StoredReply::Ok => (OK, None, None),
+            StoredReply::Null => (NULL, None, None),
+            StoredReply::Integer(integer) => (INTEGER, Some(((integer << 1) ^ (integer >> 63)).cast_unsigned()), None),
+            StoredReply::Bulk(bytes) => (BULK, Some(bytes.len() as u64), Some(bytes)),
+            StoredReply::Cbor(bytes) => (CBOR, Some(bytes.len() as u64), Some(bytes)),
+            StoredReply::TooLarge => (TOO_LARGE, None, None),
+            StoredReply::Floor => (FLOOR, None, None),
+        };
+        free.put_u8(kind);
+        if let Some(number) = number {
+            put_number(&mut free, number);
+        }
+        let length = MAX_HEADER_BYTES - free.len();
+        text.put_slice(&header[..length]);
+        if let Some(payload) = payload {
+            text.put_slice(payload);
         }
     }
 
@@ -144,12 +153,6 @@ pub(crate) fn is_valid(text: &[u8]) -> bool {
         (last, read) = (entry.sequence, read + length);
     }
     read == text.len()
-}
-
-fn put_payload(text: &mut impl BufMut, kind: u8, bytes: &[u8]) {
-    text.put_u8(kind);
-    put_number(text, bytes.len() as u64);
-    text.put_slice(bytes);
 }
 
 #[inline(always)]

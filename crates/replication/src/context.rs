@@ -151,6 +151,8 @@ pub struct Resources {
     pub transfers: TransferCounters,
     /// Buffers for outgoing writes, which are reusable once the step's effects have been performed.
     pub(crate) sent: Pool,
+    /// A reusable buffer for the encoding of one small change.
+    pub(crate) encoded_change: Vec<u8>,
     /// The senders of numbered commands, and the size of the reply logs.
     pub replies: SharedReplies,
     /// The changes that are not yet durable in the archive.
@@ -165,6 +167,7 @@ impl Default for Resources {
             extended_backlogs: ExtendedBacklogs::default(),
             transfers: TransferCounters::default(),
             sent: Pool::new(SEND_BUFFER_BYTES),
+            encoded_change: Vec::new(),
             replies: SharedReplies::default(),
             archive: ArchiveQueue::default(),
         }

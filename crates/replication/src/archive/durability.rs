@@ -66,8 +66,13 @@ impl Durability {
         }
     }
 
-    /// When the oldest batch was flushed that is not durable here, and has a write after `synced`.
+    /// When the oldest batch was flushed that is not durable here.
     #[inline]
+    pub fn oldest_unsynced(&self) -> Option<Instant> {
+        self.unsynced.front().map(|(_, at)| *at)
+    }
+
+    /// Like [`Durability::oldest_unsynced`], among the batches with a write after `synced`.
     pub fn unsynced_since(&self, synced: Sequence) -> Option<Instant> {
         self.unsynced.get(self.unsynced.partition_point(|(last, _)| *last <= synced)).map(|(_, at)| *at)
     }

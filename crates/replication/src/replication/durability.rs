@@ -142,11 +142,11 @@ impl Replication {
     /// Whether this head and its successor have both failed for some seconds to sync the same write (guard D4).
     #[inline]
     pub fn are_archives_stalled(&self, now: Instant) -> bool {
-        let is_overdue = |synced| self.durability.unsynced_since(synced).is_some_and(|at| now >= at + MAX_UNSYNCED_AGE);
+        let is_overdue = |flushed: Option<Instant>| flushed.is_some_and(|at| now >= at + MAX_UNSYNCED_AGE);
         // A successor that has not acknowledged anything in this epoch may be sound.
-        is_overdue(Sequence(0))
+        is_overdue(self.durability.oldest_unsynced())
             && self.downstream.have_all_acked(Sequence(0))
-            && is_overdue(self.downstream.awaited_sync().unwrap_or_default())
+            && is_overdue(self.durability.unsynced_since(self.downstream.awaited_sync().unwrap_or_default()))
     }
 
     /// Whether a write so far may be missing from an archive from which the shard can restart (guard K5).

@@ -3,6 +3,7 @@
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ReplicatedCommand;
+use keyval_messages::changes::put_change;
 use keyval_messages::writes::{Target, WriteRef};
 use keyval_types::{Instant, RangeId, Sequence, Stamp};
 
@@ -104,6 +105,16 @@ impl Replication {
             true => WriteSummary::default(),
             false => self.log.note_changes(stamp.sequence, write, self.serves()),
         };
+        // The archive, the ring and the backlog all store the encoding, so the usual write is encoded only once.
+        let mut encoded = std::mem::take(&mut ctx.resources_mut().encoded_change);
+        let write = match write {
+            WriteRef::One(change) if !is_unreplicated && !write.is_out_of_line() => {
+                encoded.clear();
+                put_change(&mut encoded, change);
+                WriteRef::Packed(&encoded)
+            }
+            _ => write,
+        };
         self.archive_write(stamp, target, write, summary, ctx);
         if self.log.stamp_ranges(previous, stamp, target) {
             self.schedule_flush(ctx);
@@ -113,6 +124,7 @@ impl Replication {
         } else {
             self.log.append(stamp, target, write, summary.changes);
         }
+        ctx.resources_mut().encoded_change = encoded;
     }
 
     /// Whether a write needs no record beyond the keyspace: no other node has or had a copy, no follower reads, all earlier writes are committed, and

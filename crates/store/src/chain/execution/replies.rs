@@ -94,7 +94,7 @@ impl WaitingReplies {
         self.deadline
     }
 
-    #[inline]
+    #[inline(always)]
     fn count(&mut self, waiting: &WaitingReply, ctx: &mut Context) {
         if let Response::Reply(reply) = &waiting.reply {
             ctx.shared.load.count_reply(reply, &ctx.shared.env.limits);
