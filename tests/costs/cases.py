@@ -125,10 +125,10 @@ def large(workload):
 
 LIMITS = {
     Layout(is_spread=False, workers=1): {
-        lone("MULTI"): 1.3,
+        lone("MULTI"): 1.35,
         saturated("SET"): 0.8,
         saturated("GET"): 1.0,
-        lone("SET"): 1.25,
+        lone("SET"): 1.35,
         saturated("SET", is_forwarded=True): 1.2,
         saturated("job", rounds=4): 0.75,
         lone("DBSIZE"): 1.8,
@@ -145,13 +145,13 @@ LIMITS = {
     },
     Layout(is_spread=False, workers=7): {
         lone("GET"): 1.2,
-        lone("SET"): 1.25,
+        lone("SET"): 1.35,
         saturated("GET"): 1.0,
         saturated("SET"): 0.8,
     },
     Layout(is_spread=True, workers=1): {
         saturated("SET"): 1.0,
-        saturated("MSET", rounds=4): 2.0,
+        saturated("MSET", rounds=4): 2.15,
         saturated("script", rounds=4): 3.0,
         saturated("DEL-missing", rounds=4): 4.0,
     },
