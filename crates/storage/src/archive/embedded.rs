@@ -442,8 +442,10 @@ impl Archive for Embedded {
 
     fn volume(&self) -> ArchiveSize {
         let length = |file| self.metadata(file).map_or(0, |file| file.len());
-        let unfolded = self.with(|opened| Ok(opened.uncompacted_bytes()));
-        ArchiveSize { stored: Self::FILES.into_iter().map(length).sum(), unfolded: unfolded.unwrap_or_default() }
+        // An attempt to open the files for writing would discard the overlay, which is slow to open again.
+        let state = self.state();
+        let unfolded = state.opened.as_ref().or(state.overlay.as_ref()).map_or(0, OpenArchive::uncompacted_bytes);
+        ArchiveSize { stored: Self::FILES.into_iter().map(length).sum(), unfolded }
     }
 }
 

@@ -1,5 +1,7 @@
 //! An archive on a disk that takes no writes can still be opened and read.
 
+use std::sync::atomic::AtomicUsize;
+
 use super::*;
 
 impl Files {
@@ -46,4 +48,26 @@ fn it_is_read_whole_and_takes_appends_once_there_is_space() {
     drop(archive);
     let (_, content) = read(&files.open().expect("opens"), A).expect("whole");
     assert_eq!((&string(&content, "a")[..], &string(&content, "b")[..]), (&b"new"[..], &b"later"[..]));
+}
+
+#[test]
+fn a_load_from_a_full_disk_opens_the_overlay_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let records = [A, B].map(|range| record(range, copy(1, 1), &[put("key", "value")]));
+    Embedded::open(directory.path()).unwrap().append(&records).unwrap();
+
+    let openings = Arc::new(AtomicUsize::new(0));
+    let counter = openings.clone();
+    let path = directory.path().to_owned();
+    let open_overlay: Opener = Box::new(move || {
+        counter.fetch_add(1, Ordering::Relaxed);
+        open_overlays(&path)
+    });
+    let refuse: Opener = Box::new(|| Err(io::Error::from(io::ErrorKind::StorageFull).into()));
+    let archive = Embedded { open_overlay: Some(open_overlay), ..Embedded::new("full".into(), DEFAULT_SIZES, refuse) };
+    for range in [A, B] {
+        archive.read(range, &mut |_| ()).unwrap();
+        assert!(archive.volume().unfolded > 0);
+    }
+    assert_eq!(openings.load(Ordering::Relaxed), 1);
 }
