@@ -16,8 +16,9 @@ const PATIENCE: Duration = Duration::from_secs(90);
 
 /// A mesh that has grown node by node, with the default archive. Learned groups would take the transfers into one shard.
 struct Hosts {
-    mesh: Mesh,
+    /// Dropped before the mesh, whose folder cannot be removed while disks are mounted in it.
     disks: Vec<Disk>,
+    mesh: Mesh,
     ledger: Ledger,
 }
 
@@ -42,7 +43,7 @@ impl Hosts {
         }
         mesh.until_well(0, nodes, PATIENCE);
         mesh.until_settled(0, PATIENCE);
-        Some(Self { mesh, disks, ledger: Ledger::new() })
+        Some(Self { disks, mesh, ledger: Ledger::new() })
     }
 
     fn all(&self) -> Vec<usize> {
