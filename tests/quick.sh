@@ -30,5 +30,6 @@ if [ $status = 0 ]; then
   stage features features
   join_background || status=1
   print_slowest_tests
+  print_failures
 fi
 finish "first build" && [ $status = 0 ]

@@ -47,5 +47,6 @@ if [ $status = 0 ]; then
   stage "process tests" timed_test "${process_tests[@]/#/--test=}" -- --test-threads "$process_threads" --exact "${feature_tests[@]/#/--skip=}"
   join_background || status=1
   print_slowest_tests
+  print_failures
 fi
 finish build && [ $status = 0 ]

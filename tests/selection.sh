@@ -26,6 +26,11 @@ timed_test() {
   "$cargo" test --locked --no-fail-fast --config "target.'cfg(all())'.runner = 'env RUSTC_BOOTSTRAP=1'" "$@" -Zunstable-options --report-time
 }
 
+# The harness prints a failure where its test binary ends, which is far from the end of the output.
+print_failures() {
+  grep -h -A 12 "^thread .* panicked at" "$KEYVAL_STAGES"/*.log | cut -c 1-300 | head -n 60
+}
+
 print_slowest_tests() {
   printf '\nThe slowest tests:\n'
   sed -n 's/^test \([^ ]*\) .*<\([0-9]*\)\.[0-9]*s>$/\2 \1/p' "$KEYVAL_STAGES"/*.log | sort -rn | awk 'NR <= 10 { printf "%5d s  %s\n", $1, $2 }'
