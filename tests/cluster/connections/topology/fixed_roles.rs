@@ -169,7 +169,8 @@ fn no_role_changes_while_a_mesh_spreads_packs_grows_drains_and_restarts() {
         shards::until_settled(mesh);
         (0..3).for_each(|node| restart(mesh, observer, node));
         *observer.stopping.lock().unwrap() = Some(mesh.nodes[3].client.clone());
-        mesh.ctl(0, &["drain", &mesh.nodes[3].name]).expect("a reply");
+        let reply = mesh.ctl(0, &["drain", &mesh.nodes[3].name]).expect("a reply");
+        assert!(reply["error"].is_null(), "{reply}");
         until("the drained node has exited", PATIENCE, || mesh.is_gone(3));
         assert!(observer.closed_rounds.load(Ordering::SeqCst) >= 4);
     });
