@@ -66,7 +66,7 @@ impl Durability {
         }
     }
 
-    /// When the oldest batch was flushed that is not durable here.
+    /// The flush time of the oldest batch that this replica has not synced.
     #[inline]
     pub fn oldest_unsynced(&self) -> Option<Instant> {
         self.unsynced.front().map(|(_, at)| *at)
