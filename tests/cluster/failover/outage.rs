@@ -14,6 +14,7 @@ const KEYS: usize = 100;
 fn three_nodes(copies: u8) -> Mesh {
     let mesh = Mesh::of(Plan::of(3, copies).with("KEYVAL__MESH__RANGES", &RANGES.to_string()));
     mesh.until_settled(0, PATIENCE);
+    mesh.until_replica_ports_are_known();
     mesh
 }
 

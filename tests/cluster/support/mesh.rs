@@ -509,6 +509,17 @@ impl Mesh {
         });
     }
 
+    /// Waits until every node lists every replica port. A node records its own only after it has joined.
+    pub fn until_replica_ports_are_known(&self) {
+        let knows_all = |node| {
+            let lines = self.ask(node, &["CLUSTER", "NODES"]).ok().and_then(|reply| reply.text());
+            lines.is_some_and(|lines| lines.matches("slave ").count() == self.nodes.len())
+        };
+        until_every(GLANCE, "every node knows every replica port", PATIENCE * 10, || {
+            (0..self.nodes.len()).all(knows_all)
+        });
+    }
+
     /// Waits until the cluster ports redirect, which they do not for a moment after a move.
     pub fn until_redirecting(&self) {
         let probes: Vec<String> = (0..120).map(|number| format!("TYPE k{number}")).collect();

@@ -24,14 +24,6 @@ fn ports(node: &Node) -> [String; 3] {
     [node.client.clone(), node.cluster.clone(), replica_port(node)]
 }
 
-/// Waits until every node knows every replica port. Each one that opens changes which primary its neighbour follows.
-fn until_ring_is_complete(mesh: &Mesh) {
-    let known = |node: &Node| ask(&mut connect(&node.cluster, 0), "CLUSTER NODES").matches("slave ").count();
-    until("every node knows every replica port", PATIENCE, || {
-        mesh.nodes.iter().all(|it| known(it) == mesh.nodes.len())
-    });
-}
-
 /// The replies to some commands on a new connection. None if the node is down, or closes the connection.
 fn try_all<const N: usize>(address: &str, lines: [&str; N]) -> Option<[Reply; N]> {
     let mut client = Client::connect(address, PATIENCE).ok()?;
@@ -217,7 +209,7 @@ fn a_mesh_does_not_spread_for_its_own_loader() {
 fn a_replica_port_answers_for_its_primary() {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);
-    until_ring_is_complete(&mesh);
+    mesh.until_replica_ports_are_known();
     expect(&mut mesh.client(0), &[("SET a 1", "OK")]);
     mesh.until_redirecting();
     let head = mesh.holders(0, "a")[0];
@@ -262,7 +254,7 @@ fn a_replica_port_answers_for_its_primary() {
 fn every_slot_map_names_a_survivor_while_the_only_head_is_being_replaced() {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);
-    until_ring_is_complete(&mesh);
+    mesh.until_replica_ports_are_known();
     let head = mesh.holders(0, "a")[0];
     let survivors: Vec<&Node> = mesh.others(head).into_iter().map(|node| &mesh.nodes[node]).collect();
     let client = &mut connect(&survivors[0].cluster, 0);
