@@ -9,7 +9,7 @@ use keyval_messages::client::Reply;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
 use keyval_sim::world::RequestOutcome;
-use keyval_store::router::GRACE;
+use keyval_store::router::{GRACE, hold_time};
 use keyval_types::RangeId;
 use tokio::task::{JoinHandle, spawn_local};
 
@@ -142,7 +142,7 @@ fn a_write_at_a_frozen_head_runs_at_the_head_that_replaces_it() {
     scenario(IDLE, async |world| {
         let [_, _, key] = counters(world).await?;
         world.servers[2].pause(true);
-        let timeout = world.history.now() + world.servers[0].settings.client.park + GRACE;
+        let timeout = world.history.now() + hold_time(world.servers[0].settings.client.park) + GRACE;
         assert_eq!(ask(world, &[format!("INCR {key}"), format!("GET {key}")]).await?, ["2", "2"]);
         assert!(world.history.now() < timeout);
         // The former head still has the write in its socket.

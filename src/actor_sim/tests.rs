@@ -424,7 +424,8 @@ fn pipeline_replies_do_not_depend_on_the_number_of_workers_or_replicas() {
 
 #[test]
 fn a_stalled_worker_times_out_and_its_late_replies_are_discarded() {
-    scenario(Plan { servers: 1, copies: 1, clients: 0, ..Plan::DEFAULT }, async |world| {
+    let park = Some(Duration::from_millis(1_500));
+    scenario(Plan { servers: 1, copies: 1, clients: 0, park, ..Plan::DEFAULT }, async |world| {
         let keys = (0..).map(|number| format!("k{number}"));
         let mut of_first = keys.filter(|key| RangeId::of_key(key.as_bytes(), usize::from(RANGES)).worker(2) == 0);
         let key = Bytes::from(of_first.next().expect("half of all keys belong to the first worker"));

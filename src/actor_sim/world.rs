@@ -57,6 +57,8 @@ pub struct Plan {
     pub on_term: OnTerm,
     pub read_any: bool,
     pub ranges: u16,
+    /// `client.park`, unless it has its default.
+    pub park: Option<Duration>,
 }
 
 impl Plan {
@@ -66,6 +68,7 @@ impl Plan {
         workers: 2,
         uses_all_workers: true,
         spread: Spread::Always,
+        park: None,
         mailbox: 4096,
         clients: 6,
         on_term: OnTerm::Restart,
@@ -325,6 +328,7 @@ fn settings(plan: Plan, index: usize) -> Settings {
     settings.console.listen = at(index, 8234);
     settings.peer.listen = at(index, 16234);
     settings.mesh.ranges = plan.ranges;
+    settings.client.park = plan.park.unwrap_or(settings.client.park);
     settings.mesh.found = index == 0;
     settings.mesh.join = (0..plan.servers).filter(|it| *it != index).map(|it| at(it, 16234).to_string()).collect();
     settings.replication.factor = plan.copies;

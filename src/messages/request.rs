@@ -220,7 +220,7 @@ pub enum BlockingStep {
     Await(#[serde(with = "keyval_types::span")] Duration),
     /// Takes the waiter out of line.
     Leave,
-    /// Returns the result of the attempt with this number, and ensures that it does not run later.
+    /// Only 0.7.0 sends it, to ask for the lost result of an attempt. The reply is `UNCERTAIN`.
     Recall(u64),
     /// Like `Join`, at the place in line that the coordinator's first client would have.
     JoinFor(FirstClient),
@@ -285,7 +285,7 @@ impl From<Response> for Outcome {
 pub enum NotApplied {
     /// The node is not the range's head. Carries the newest epoch of the range that the node knows.
     NotHead(Epoch),
-    /// The node is the head, but could not serve the request within the waiting time that the setting `client.park` allows.
+    /// The node is the head, but has held the request for as long as it may. The router sends it again.
     Held,
     /// The node's queues are full.
     Busy,

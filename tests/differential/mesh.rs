@@ -11,10 +11,9 @@ use crate::resp::Connection;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-const SETTINGS: [(&str, &str); 6] = [
+const SETTINGS: [(&str, &str); 5] = [
     // A failover on a busy machine would make replies differ.
     ("KEYVAL__FAILURE_TIMEOUT", "5s"),
-    ("KEYVAL__CLIENT__PARK", "30s"),
     // Every round flushes, scans and verifies all ranges.
     ("KEYVAL__MESH__RANGES", "16"),
     ("KEYVAL__NODE__WORKERS", "2"),

@@ -45,6 +45,8 @@ fn link_checks_keep_their_bytes() {
         case("Beacon/failing-commands", ailing(HealthProblem::FailingCommands { is_total: true })),
         wrap(symptoms, |symptom| ailing(HealthProblem::PoorLink("node2".into(), symptom))),
         case("Beacon/slow-disk", ailing(HealthProblem::SlowDisk { sync_ms: 2_000, blocks_writes: true })),
+        case("Beacon/waiting-writes", ailing(HealthProblem::WaitingWrites { is_mesh_busy: true })),
+        case("Beacon/has-clients", ailing(HealthProblem::HasClients)),
         case("WatchLink", liveness(LivenessMessage::WatchLink)),
     ];
     Golden::open("links.txt").check(messages.concat(), frame, read).finish();

@@ -297,8 +297,6 @@ fn blocking_replies_keep_their_bytes() {
         case("presumed", BlockingReply::Presumed),
         case("woken", BlockingReply::Woken),
         case("idle", BlockingReply::Idle),
-        case("not_applied", BlockingReply::NotApplied),
-        case("forgotten", BlockingReply::Forgotten),
     ];
     let carried =
         |reply: BlockingReply| RelayMessage::Carried { id: 9, from: 0, outcomes: vec![Outcome::Replied(reply.into())] };

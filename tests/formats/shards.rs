@@ -1,7 +1,7 @@
 //! What nodes send and store for shards.
 
-use keyval_dictionary::Dictionary;
 use keyval_dictionary::spread::Spread;
+use keyval_dictionary::{Dictionary, decode_snapshot};
 use keyval_messages::chain::{ChainFrame, ChainMessage, Change, Write};
 use keyval_messages::node::{ControlMessage, NodeMessage, Proposal, Regroup, ShardMessage};
 use keyval_messages::request::{RangeRequest, RelayMessage};
@@ -74,4 +74,16 @@ fn shards_keep_their_bytes() {
         .cbor(variants!(Spread: Always, Never, Auto))
         .cbor(case("Dictionary/packed", packed))
         .finish();
+}
+
+/// The fixture is a Raft snapshot of a mesh of 64 ranges that was packed after one of its three shards had been lost.
+#[test]
+fn a_merged_shard_keeps_the_generation_of_each_range() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/snapshot-14-generations.cbor");
+    let (dictionary, _) = decode_snapshot(&std::fs::read(path).unwrap()).unwrap();
+    assert_eq!(dictionary.shard_chains().count(), 1);
+    let generations =
+        dictionary.ranges().map(|(range, chain)| dictionary.shard_with(range).generation_of(range, chain));
+    let (kept, restarted): (Vec<_>, Vec<_>) = generations.partition(|generation| generation.0 == 1);
+    assert_eq!((kept.len(), restarted.len()), (43, 21));
 }

@@ -4,9 +4,10 @@
 //!
 //! A load balancer sends no commands to a node that it has taken out. So the node sends a read of
 //! its own once per failure timeout, on the path of its clients' commands. It also watches how
-//! those end, because writes can fail while reads succeed.
+//! those end and how long they wait, because writes can fail while reads succeed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::node::HealthProblem;
@@ -24,6 +25,9 @@ const FAILING_TIMEOUTS: u32 = 4;
 /// to fail, so this covers two failures of one client.
 const WINDOW_TIMEOUTS: u32 = 12;
 
+/// Writes are reported once they have waited for this long, and for longer than a failover takes.
+const MIN_REPORTED_WAIT: Duration = Duration::from_secs(3);
+
 /// Commands keep failing if at least one fails for this many that succeed.
 const SUCCESSES_PER_FAILURE: u64 = 10;
 
@@ -34,6 +38,15 @@ pub struct Outcomes {
     pub served: u64,
     /// With an error which says that the mesh could not serve them.
     pub failed: u64,
+}
+
+/// The client's write that has waited longest among those that are unanswered.
+#[derive(Clone, Copy, Debug)]
+pub struct LongestWait {
+    /// When it began to wait.
+    pub since: Instant,
+    /// Whether some node is busy with a large value or a long command, which may explain the wait.
+    pub is_mesh_busy: bool,
 }
 
 /// Watches the outcomes of one node's commands.
@@ -49,6 +62,10 @@ pub struct ServiceMonitor {
     /// The clients' totals at each change in the number of failures within the window.
     failures: VecDeque<(Instant, Outcomes)>,
     totals: Outcomes,
+    /// When a client's command last succeeded.
+    last_served: Instant,
+    /// Present while a write has waited for long enough to be reported.
+    long_wait: Option<LongestWait>,
 }
 
 impl ServiceMonitor {
@@ -61,6 +78,8 @@ impl ServiceMonitor {
             rounds: 0,
             failures: VecDeque::new(),
             totals: Outcomes::default(),
+            last_served: now,
+            long_wait: None,
         }
     }
 
@@ -95,15 +114,28 @@ impl ServiceMonitor {
         // On an overloaded node the monitor's reads may time out while clients are served.
         if totals.served > self.totals.served {
             self.last_success = now;
+            self.last_served = now;
         }
         self.totals = totals;
         self.failures.retain(|(at, _)| now.since(*at) < timing.failure_timeout * WINDOW_TIMEOUTS);
+    }
+
+    /// Takes the longest wait of a client's write.
+    pub fn on_wait(&mut self, now: Instant, longest: Option<LongestWait>, timing: &Timing) {
+        let limit = MIN_REPORTED_WAIT.max(timing.failure_timeout * FAILING_TIMEOUTS);
+        self.long_wait = longest.filter(|wait| now.since(wait.since) >= limit);
+    }
+
+    /// The problem to report, if writes have waited for long.
+    pub fn waiting_writes(&self) -> Option<HealthProblem> {
+        self.long_wait.map(|LongestWait { is_mesh_busy, .. }| HealthProblem::WaitingWrites { is_mesh_busy })
     }
 
     /// Takes the clients' totals, without counting any failure so far.
     pub fn forget_outcomes(&mut self, totals: Outcomes) {
         self.totals = totals;
         self.failures.clear();
+        self.long_wait = None;
     }
 
     /// Whether the latest read has shown that this node serves.
@@ -117,7 +149,9 @@ impl ServiceMonitor {
             return None;
         }
         let limit = timing.failure_timeout * FAILING_TIMEOUTS;
-        if self.was_served == Some(false) && now.since(self.last_success) >= limit {
+        let are_all_waiting =
+            self.long_wait.is_some_and(|wait| !wait.is_mesh_busy) && now.since(self.last_served) >= limit;
+        if are_all_waiting || self.was_served == Some(false) && now.since(self.last_success) >= limit {
             return Some(HealthProblem::FailingCommands { is_total: true });
         }
         let (began, before) = self.failures.front()?;
@@ -148,6 +182,11 @@ pub fn known_poor_links(dictionary: &Dictionary, problems: &BTreeMap<NodeId, Vec
     PoorLinks::new(dictionary, problems, running.map(|member| member.node.id).collect())
 }
 
+/// Whether `me` is out of touch with the majority, so that other nodes may serve where it cannot.
+pub fn is_cut_off(published: &Published, me: NodeId, problems: &BTreeMap<NodeId, Vec<HealthProblem>>) -> bool {
+    published.commander.is_none() || known_poor_links(&published.dictionary, problems).is_isolated(me)
+}
+
 /// Why clients should use another node than `me`, given the problems of all nodes and
 /// [`ServiceMonitor::is_serving`]. Empty if the node serves.
 pub fn obstacles(
@@ -166,6 +205,7 @@ pub fn obstacles(
         HealthProblem::FailingCommands { is_total } => *is_total,
         // The other end may be at fault.
         HealthProblem::PoorLink(..) => false,
+        HealthProblem::WaitingWrites { .. } | HealthProblem::HasClients => false,
         // If these keep commands from succeeding, the monitor finds that out.
         HealthProblem::ArchiveFailed | HealthProblem::SlowDisk { .. } | HealthProblem::Other(_) => {
             planted::is(Bug::HealthByFaults)
@@ -186,8 +226,6 @@ pub fn obstacles(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn at(ms: u64) -> Instant {
@@ -224,6 +262,21 @@ mod tests {
         monitor.on_outcomes(at(9_000), Outcomes { served: 5, failed: 0 }, &timing);
         monitor.on_read(at(9_100), RangeId(1), false);
         assert_eq!(monitor.problem(at(9_500), &timing), None);
+    }
+
+    #[test]
+    fn a_long_wait_is_reported_and_is_a_failure_only_if_nothing_explains_it_and_nothing_succeeds() {
+        let timing = Timing::default();
+        let after = |ms, served, is_mesh_busy| {
+            let mut monitor = ServiceMonitor::new(at(0));
+            monitor.on_outcomes(at(ms), Outcomes { served, failed: 0 }, &timing);
+            monitor.on_wait(at(ms), Some(LongestWait { since: at(0), is_mesh_busy }), &timing);
+            (monitor.waiting_writes().is_some(), monitor.problem(at(ms), &timing))
+        };
+        assert_eq!(after(2_900, 0, false), (false, None));
+        assert_eq!(after(3_000, 0, false), (true, failing(true)));
+        assert_eq!(after(3_000, 0, true), (true, None));
+        assert_eq!(after(3_000, 1, false), (true, None));
     }
 
     #[test]

@@ -3,13 +3,10 @@
 //! ```text
 //!            BLOCKED            WOKEN
 //! Attempt ────────────> Await ─────────> Attempt ...
-//!    │ UNCERTAIN        NOTAPPLIED
-//!    └────────> Recall ────────────> Attempt ...
 //! ```
 //!
 //! - One request is outstanding at a time. The router takes it to the current head, so the command outlasts moves and failovers.
-//!   The driver may first offer an attempt to the store of its own worker.
-//! - An attempt with an unknown outcome is followed by another only after a head has confirmed that it took nothing.
+//! - An attempt is a numbered write, whose lost reply the router recovers.
 //! - `PRESUMED` blocks the client like `BLOCKED`, but a timeout ends the command only after a `BLOCKED` or a refusal.
 //! - If its keys move to another range, the command goes on at the coordinator, which follows them.
 //! - A timeout or an interruption waits for an outstanding attempt, and a result takes precedence over both.
@@ -21,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use keyval_engine::commands::blocking::WaiterId;
-use keyval_engine::commands::blocking::{BlockingReply, POP_PATIENCE, RECEIPT_LIFETIME, hold};
+use keyval_engine::commands::blocking::{AWAIT_TIME, BlockingReply};
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::request::BlockingStep;
@@ -32,10 +29,6 @@ use keyval_types::{Address, Database, Instant, Now};
 
 pub use super::action::Interruption;
 use super::errors;
-
-/// How long after an attempt its result is asked for. A head keeps the receipt longer, whatever the drift of the clocks.
-pub const RECALL_WINDOW: Duration = POP_PATIENCE;
-const _: () = assert!(RECALL_WINDOW.as_secs() * 3 / 2 <= RECEIPT_LIFETIME.as_secs());
 
 /// The pause after a refusal.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -55,8 +48,6 @@ pub struct Config {
     pub request: RangeRequest,
     /// Zero means forever.
     pub timeout: Duration,
-    /// The router's `client.park`, which is also how long it lets a head hold a request.
-    pub park: Duration,
 }
 
 /// An input of [`BlockingCommand`].
@@ -66,8 +57,6 @@ pub enum Input {
     Timer,
     /// The reply to the outstanding request.
     Reply(Response),
-    /// The driver has taken the outstanding attempt straight to a store, which has not run it.
-    Declined,
     /// Ends the command as soon as no result can be lost by that.
     Interrupt(Interruption),
 }
@@ -94,7 +83,6 @@ pub enum Effect {
 enum Step {
     Attempt,
     Await,
-    Recall,
 }
 
 /// One blocking command, from its first attempt to its reply.
@@ -104,15 +92,11 @@ pub struct BlockingCommand {
     to: Address,
     arguments: CommandArgs,
     writes: bool,
-    park: Duration,
-    /// How many `Await`s have ended without a turn.
-    idle_replies: u32,
     timeout_at: Option<Instant>,
     step: Step,
     /// When the request of `step` is sent. None while it is outstanding.
     send_at: Option<Instant>,
     next_attempt: u64,
-    attempted_at: Instant,
     /// Some head has put the command in line.
     has_joined: bool,
     /// The keys have been seen to hold nothing for this client.
@@ -132,20 +116,12 @@ impl Machine for BlockingCommand {
         let now = now.instant;
         match input {
             Input::Timer => {}
-            Input::Reply(reply) if reply.is(Rejection::Relocated) && self.step != Step::Recall => {
-                self.relocate(now, effects)
-            }
+            Input::Reply(reply) if reply.is(Rejection::Relocated) => self.relocate(now, effects),
             Input::Reply(reply) => {
                 let is_transient = reply.is_for_waiting();
                 if let Some(result) = self.on_reply(now, reply.into_reply().into(), is_transient) {
                     return effects.push(Effect::Finish(Some(result)));
                 }
-            }
-            Input::Declined => {
-                assert!(self.step == Step::Attempt && self.send_at.is_none(), "only an attempt is declined");
-                self.next_attempt -= 1;
-                self.send_at = Some(now);
-                self.withdraw_at = None;
             }
             Input::Interrupt(interruption) => self.interrupt(now, interruption, effects),
         }
@@ -167,19 +143,16 @@ impl Machine for BlockingCommand {
 
 impl BlockingCommand {
     /// A command that has not been attempted yet.
-    pub fn new(Config { id, request, timeout, park }: Config, now: Instant) -> Self {
+    pub fn new(Config { id, request, timeout }: Config, now: Instant) -> Self {
         Self {
             id,
             to: request.to,
             arguments: request.words,
             writes: request.write,
-            park,
-            idle_replies: 0,
             timeout_at: (!timeout.is_zero() && timeout <= MAX_TIMEOUT).then(|| now + timeout),
             step: Step::Attempt,
             send_at: Some(now),
             next_attempt: id.first_attempt,
-            attempted_at: now,
             has_joined: false,
             is_confirmed: false,
             withdraw_at: None,
@@ -206,7 +179,7 @@ impl BlockingCommand {
 
     /// Whether the outcome of an attempt is still open.
     pub fn is_in_doubt(&self) -> bool {
-        self.step == Step::Recall || self.step == Step::Attempt && self.send_at.is_none()
+        self.step == Step::Attempt && self.send_at.is_none()
     }
 
     /// The effects of dropping the command together with its session.
@@ -217,12 +190,8 @@ impl BlockingCommand {
     /// Chooses the next step. Returns the client's reply if there is none. `is_transient` is whether the same request may
     /// succeed later.
     fn on_reply(&mut self, now: Instant, reply: BlockingReply, is_transient: bool) -> Option<Reply> {
-        let may_recall = now < self.attempted_at + RECALL_WINDOW;
         let (step, pause) = match (self.step, reply) {
-            (Step::Await, BlockingReply::Idle) if self.is_confirmed => {
-                self.idle_replies = self.idle_replies.saturating_add(1);
-                (Step::Await, Duration::ZERO)
-            }
+            (Step::Await, BlockingReply::Idle) if self.is_confirmed => (Step::Await, Duration::ZERO),
             (Step::Await, BlockingReply::Result(error)) => {
                 self.refusal = Some(error);
                 (Step::Await, RETRY_PAUSE)
@@ -236,14 +205,10 @@ impl BlockingCommand {
                 self.has_joined = true;
                 (Step::Await, Duration::ZERO)
             }
-            (Step::Attempt, BlockingReply::Result(error)) if is_uncertain(&error) => (Step::Recall, Duration::ZERO),
-            (Step::Attempt, BlockingReply::Result(error)) if is_transient => {
+            (Step::Attempt, BlockingReply::Result(error)) if is_transient && !is_uncertain(&error) => {
                 self.refusal = Some(error);
                 (Step::Attempt, RETRY_PAUSE)
             }
-            (Step::Recall, BlockingReply::NotApplied) if may_recall => (Step::Attempt, Duration::ZERO),
-            (Step::Recall, BlockingReply::Result(Reply::Error(_))) if may_recall => (Step::Recall, RETRY_PAUSE),
-            (Step::Recall, BlockingReply::Result(Reply::Error(_))) => return Some(errors::uncertain()),
             (_, BlockingReply::Result(result)) => return Some(result),
             _ => return Some(errors::uncertain()),
         };
@@ -316,25 +281,23 @@ impl BlockingCommand {
         let request = match self.step {
             Step::Attempt => {
                 let attempt = self.request(BlockingStep::Attempt(self.next_attempt), self.writes);
-                (self.next_attempt, self.attempted_at) = (self.next_attempt + 1, now);
+                self.next_attempt += 1;
                 RangeRequest { words: self.arguments.clone(), ..attempt }
             }
             // The client's later requests must not queue behind it in the router. The complement of a client id is no client's id.
             Step::Await => {
                 RangeRequest { session: !self.id.client, ..self.request(BlockingStep::Await(self.hold(now)), false) }
             }
-            Step::Recall => self.request(BlockingStep::Recall(self.next_attempt - 1), true),
         };
         effects.push(Effect::Send { request, may_redirect });
     }
 
     /// How long the next `Await` is held. A command that is not confirmed makes another attempt when its timeout has passed.
     fn hold(&self, now: Instant) -> Duration {
-        let longest = hold(self.park, self.idle_replies);
         match (self.is_confirmed, self.interruption, self.timeout_at) {
             (false, Some(_), _) => RETRY_PAUSE,
-            (false, None, Some(at)) => at.since(now).clamp(RETRY_PAUSE, longest),
-            _ => longest,
+            (false, None, Some(at)) => at.since(now).clamp(RETRY_PAUSE, AWAIT_TIME),
+            _ => AWAIT_TIME,
         }
     }
 

@@ -97,9 +97,11 @@ impl Pipeline {
         Self { batch: Batch::new(ordering), writes: DirectWrites::default() }
     }
 
-    /// Changes the ordering, unless commands are unfinished. Call it before each turn.
+    /// Changes the ordering, unless commands are unfinished. While `is_throttled`, only one command
+    /// at a time may wait. Call it before each turn.
     #[inline]
-    pub fn set_ordering(&mut self, ordering: Ordering) {
+    pub fn begin_turn(&mut self, ordering: Ordering, is_throttled: bool) {
+        self.batch.is_throttled = is_throttled;
         if self.is_done() {
             self.batch.stages.ordering = ordering;
         }

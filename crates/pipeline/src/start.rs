@@ -3,7 +3,7 @@
 //! for the router.
 //!
 //! A blocking command runs directly only if it finds something, and is queued only while the
-//! connection's pops do. It is numbered like any write, so it needs no receipt. A command on all keys
+//! connection's pops do. It is numbered like any write. A command on all keys
 //! is never queued, because only a request can be planned again.
 
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! This crate knows no command. It sees a write as a list of changed records, and reaches the data only through [`Dataset`]. The design
 //! follows van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The leases between replicas, the catch-up gate and the
-//! comparison of stamps are our own. Comments cite the guards (safety rules) G1 to G37 of docs/internals/protocol.md.
+//! comparison of stamps are our own. Comments cite the guards (safety rules) G1 to G38 of docs/internals/protocol.md.
 //!
 //! # Chains and epochs
 //!

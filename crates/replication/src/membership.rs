@@ -255,6 +255,13 @@ impl Membership {
         self.shard.as_ref().map_or(self.chain.begun, |shard| shard.begun_of(range, &self.chain))
     }
 
+    /// Whether a range has kept its reply log since its chain had this generation.
+    pub(crate) fn has_reply_log_since(&self, range: RangeId, generation: Generation) -> bool {
+        let current = self.chain.generation;
+        let restarted = self.shard.as_ref().map_or(current, |shard| shard.generation_of(range, &self.chain));
+        (restarted..=current).contains(&generation)
+    }
+
     /// The last entry that a range had in its earlier shard.
     pub(crate) fn seal_of(&self, range: RangeId) -> Option<Stamp> {
         self.shard.as_ref()?.seal_of(range)

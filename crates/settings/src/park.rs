@@ -1,4 +1,4 @@
-//! `client.park`, the time for which commands wait, whose default follows the mesh's failure timeout.
+//! `client.park`, the time for which commands wait, whose default grows with a very long failure timeout.
 
 use std::time::Duration;
 
@@ -35,10 +35,10 @@ mod tests {
     }
 
     #[test]
-    fn commands_wait_for_three_failure_timeouts_unless_the_time_is_set() {
+    fn commands_wait_for_30_s_or_three_failure_timeouts_unless_the_time_is_set() {
         let park_ms =
-            |settings: &Settings| [100, 500, 2_000].map(|ms| settings.park(Duration::from_millis(ms)).as_millis());
-        let following = [1_500, 1_500, 6_000];
+            |settings: &Settings| [100, 500, 12_000].map(|ms| settings.park(Duration::from_millis(ms)).as_millis());
+        let following = [30_000, 30_000, 36_000];
         assert_eq!(park_ms(&load(&[])), following);
         assert_eq!(park_ms(&load(&[(PARK, "1.5s")])), [1_500; 3]);
         assert_eq!(park_ms(&load(&[(PARK, "auto")])), following);

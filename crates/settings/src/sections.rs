@@ -385,7 +385,7 @@ impl Default for ClientSettings {
         Self {
             listen: on_all(6234),
             announce: String::new(),
-            park: Duration::from_millis(1500),
+            park: Duration::from_secs(30),
             password: Secret::default(),
             password_file: None,
             protected: crate::ProtectedMode::Loopback,

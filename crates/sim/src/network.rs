@@ -25,6 +25,7 @@ use rand::Rng;
 use super::clock::Time;
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::{Incarnation, NodeId};
+pub(crate) use partial::LARGE_VALUE;
 use partial::PathFaults;
 pub use types::{
     Context, DialResult, Event, FramePayload, Host, Kind, NetworkConditions, Notification, Side, TO_CALLEE, TO_CALLER,

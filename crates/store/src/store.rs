@@ -66,8 +66,7 @@ use shards::Custody;
 pub use shards::Handoff;
 
 pub use crate::chain::{
-    Archiving, FULL_LEVEL, Limits, Progress, RECEIPT_LIFETIME, RemovedKeys, ReplicaSnapshot, ScriptJob,
-    TransferCounters, kill_request,
+    Archiving, FULL_LEVEL, Limits, Progress, RemovedKeys, ReplicaSnapshot, ScriptJob, TransferCounters, kill_request,
 };
 
 /// The total backlog of all ranges of a store, in bytes. A returning replica catches up from the backlog.

@@ -105,6 +105,15 @@ impl FeatureLevel {
     /// Part of level 14: a recovery fetches damaged ranges from other replicas, and records whether it has lost anything.
     pub const RECOVERY_VERDICTS: Self = Self::HOSTS;
 
+    /// Part of level 14: the attempts of blocking commands are numbered, and have no receipts.
+    pub const NUMBERED_POPS: Self = Self::HOSTS;
+
+    /// Part of level 14: a heartbeat may report writes that wait, and a drained node's unsettled commands.
+    pub const WAITING_REPORTS: Self = Self::HOSTS;
+
+    /// Part of level 14: a split or merge records in which generation each range last restarted.
+    pub const OWN_GENERATIONS: Self = Self::HOSTS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::HOSTS;

@@ -2,7 +2,7 @@
 //!
 //! Each worker has a gateway that owns the sessions of its thread. The first gateway also listens on the client,
 //! cluster and replica ports, and on the Unix socket. Once a second, each looks for sessions past their deadline: no first command,
-//! an incomplete command, or unread replies.
+//! an incomplete command, or unread replies. It also checks how long they have waited for the mesh.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,10 +16,12 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::time::{sleep, timeout};
+use keyval_control::service;
 use keyval_control::workers::WorkerLoad;
 use keyval_dispatch::errors;
 use keyval_messages::client::Reply;
 use keyval_resp::{self as resp, Protocol};
+use keyval_types::Now;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, oneshot};
@@ -33,7 +35,8 @@ use crate::actors::client::replica_port;
 use crate::actors::client::router::Router;
 use crate::actors::client::sentinel;
 use crate::actors::client::session::{
-    CloseForShutdown, IdleTimeoutChanged, Overdue, Place, PortableState, ReplyCache, Session, SessionActor, SessionLoop,
+    CutOff, CutOffSince, IdleTimeoutChanged, Overdue, Place, PortableState, ReplyCache, Session, SessionActor,
+    SessionLoop,
 };
 use crate::actors::runtime::accept::{ACCEPT_RETRY_DELAY, Handshakes};
 use crate::actors::runtime::environment::Thread;
@@ -109,6 +112,8 @@ pub struct Gateway {
     gateways: Arc<OnceLock<Vec<Addr<Gateway>>>>,
     load: LoadMeter,
     sweeping: bool,
+    /// Since when every sweep has found the node cut off from the majority.
+    cut_off_since: Option<Now>,
     /// The idle timeout setting when the sessions' deadlines were last checked, to detect a change.
     idle_timeout: Option<Duration>,
     /// Encoded replies to `COMMAND` and the slot map commands, shared by the sessions of this worker.
@@ -140,6 +145,7 @@ impl Gateway {
                 router,
                 sessions: BTreeMap::new(),
                 sweeping: false,
+                cut_off_since: None,
                 reply_cache: Rc::default(),
             })
         };
@@ -179,9 +185,34 @@ impl Gateway {
                 offer(session, Overdue);
             }
         }
+        self.check_waits();
         self.sweeping = !self.sessions.is_empty();
         if self.sweeping {
             context.run_later(SWEEP_INTERVAL, Self::sweep);
+        }
+    }
+
+    /// Publishes the longest wait of a write, and sends clients away if the node stays cut off.
+    fn check_waits(&mut self) {
+        let node = &self.node;
+        let now = node.now();
+        let is_cut_off = !self.sessions.is_empty()
+            && node
+                .adopted()
+                .is_some_and(|published| service::is_cut_off(&published, node.me.id, &node.health.problems.get()));
+        self.cut_off_since = is_cut_off.then(|| self.cut_off_since.unwrap_or(now));
+        let is_serving = node.health.is_serving.load(Ordering::Relaxed);
+        let cut_off = self.cut_off_since.map(|since| CutOffSince { since, is_serving });
+        let (oldest_write, stranded) = self.session_loop.check_waits(now.instant, cut_off);
+        node.stats[self.worker].oldest_waiting_write.set(oldest_write);
+        if !stranded.is_empty() {
+            tracing::warn!(
+                clients = stranded.len(),
+                "this node stays cut off from the majority, and closes the connections that have no write in doubt"
+            );
+        }
+        for (_, session) in stranded.iter().filter_map(|client| self.sessions.get(client)) {
+            deliver(session, CutOff);
         }
     }
 }
@@ -487,9 +518,9 @@ impl Handler<UsersChanged> for Gateway {
 impl Handler<Close> for Gateway {
     type Result = ();
 
-    fn handle(&mut self, _: Close, context: &mut Context<Self>) {
+    fn handle(&mut self, close: Close, context: &mut Context<Self>) {
         for (_, session) in self.sessions.values() {
-            deliver(session, CloseForShutdown);
+            deliver(session, close.clone());
         }
         // Stopping drops the listeners.
         context.stop();

@@ -196,7 +196,10 @@ impl Router {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         pending.unanswered = pending.unanswered.saturating_sub(answers.len());
         match &pending.reply_to {
-            ReplyTo::Session(session) => deliver(session, Answers(answers)),
+            ReplyTo::Session(session) => {
+                self.shared.routed.remove(answers.len(), 0);
+                deliver(session, Answers(answers));
+            }
             ReplyTo::BlockingCommand(client, id) => {
                 answers.into_iter().for_each(|(_, reply)| client.signals.send(Signal::BlockingAnswer(*id, reply)));
             }
@@ -290,7 +293,10 @@ impl Router {
                 // `deliver` ignores the mailbox capacity, but the number of clients bounds the queued messages.
                 deliver(&self.stores[store], execute);
             }
-            RawEffect::Answered(list) => self.shared.session_inbox.push(SessionInput::Answered(list)),
+            RawEffect::Answered(list) => {
+                self.shared.routed.remove(list.commands.len(), list.length());
+                self.shared.session_inbox.push(SessionInput::Answered(list));
+            }
             RawEffect::InvalidReplies(peer) => {
                 tracing::warn!(peer = %self.node.name_of(peer), "received invalid replies to forwarded commands");
             }

@@ -19,7 +19,7 @@ use crate::actors::archive::monitor;
 use crate::actors::peer::handshake::{identify, resolve};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::markers::{Marker, set_aside_dir};
-use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
+use crate::actors::state::node::Node;
 
 /// An address is probed `FAST_PROBES` times at the first interval, and then at the second.
 const FAST_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,8 +116,7 @@ async fn abandon(node: &Arc<Node>, mesh: MeshId, address: &str, older: MeshId) {
          stops serving and joins the older mesh. {}",
         where_the_keys_are(node, mesh)
     );
-    node.close_client_ports();
-    sleep(CLIENT_DRAIN_TIME).await; // deliberate delay: the grace period for replies
+    node.close_client_ports(sleep(node.timing().failure_timeout)).await; // deliberate delay: the wait for replies
     if timeout(FLUSH_TIMEOUT, monitor::flush_and_repair(node)).await.is_err() {
         let changes = node.sum(|stats| &stats.unarchived_changes);
         tracing::error!("{changes} changes are not in this node's archive: the flush took over {FLUSH_TIMEOUT:?}");

@@ -13,7 +13,7 @@ use keyval_control::{election, ownership};
 use keyval_messages::node::{ControlMessage, HealthProblem};
 use keyval_settings::ArchiveMode;
 use keyval_store::{router, store};
-use keyval_types::{Instant, NodeId, Timing, Version};
+use keyval_types::{FeatureLevel, Instant, NodeId, Timing, Version};
 
 use super::archive_outage::ArchiveOutage;
 use super::disk_probe;
@@ -41,7 +41,7 @@ pub struct Heartbeat {
     step_watches: Vec<StepWatch>,
     /// This node's health as last reported to the state machine: the number of problems, whether a failed archive is among them,
     /// and whether commands fail.
-    reported: (usize, bool, Option<HealthProblem>),
+    reported: (usize, bool, Vec<HealthProblem>),
     archive_outage: ArchiveOutage,
     /// Whether the mesh had search indexes at the last health check.
     has_indexes: bool,
@@ -58,7 +58,7 @@ impl Heartbeat {
             node,
             driver: Driver::new(machine),
             last_reply,
-            reported: (0, false, None),
+            reported: (0, false, Vec::new()),
             archive_outage: ArchiveOutage::default(),
             has_indexes: false,
         }
@@ -119,7 +119,11 @@ impl Heartbeat {
         // Give up ranges only for a failing local archive. Moving them does not help if all nodes share the same database.
         let is_disk_failing = archive_problem.is_some() && !self.node.me.shares;
         let has_failed = self.archive_outage.update(now, is_disk_failing, timing.voter_timeout());
-        let failing_commands = self.node.health.failing_commands.get();
+        let mut service_problems = self.node.health.service_problems.get();
+        service_problems.extend(self.node.holds_back_removal().then_some(HealthProblem::HasClients));
+        if self.node.published().is_none_or(|it| it.dictionary.feature_level() < FeatureLevel::WAITING_REPORTS) {
+            service_problems.retain(|problem| matches!(problem, HealthProblem::FailingCommands { .. }));
+        }
         let stalled_workers: Vec<String> = self
             .last_reply
             .iter()
@@ -134,11 +138,11 @@ impl Heartbeat {
             .map(HealthProblem::Other)
             .chain(has_failed.then_some(HealthProblem::ArchiveFailed))
             .chain(self.node.health.journal_error.get().map(HealthProblem::Other))
-            .chain(failing_commands.clone())
+            .chain(service_problems.clone())
             .collect();
         self.node.health.problems.set(heartbeat::all_problems(self.driver.machine(), &problems, now));
         // The problem descriptions contain durations that change at every check, so compare only how many there are.
-        let summary = (problems.len(), has_failed, failing_commands);
+        let summary = (problems.len(), has_failed, service_problems);
         if self.reported != summary {
             self.reported = summary;
             self.step(Input::Ailing(problems), context);

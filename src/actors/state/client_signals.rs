@@ -21,8 +21,6 @@ pub enum Signal {
     Unblock(Interruption),
     /// The reply to one request of the blocking command with this id.
     BlockingAnswer(WaiterId, Response),
-    /// The store of the client's worker has not run an attempt of the blocking command with this id.
-    BlockingDeclined(WaiterId),
     /// Slots are moving, which a client of the cluster port may want to know.
     Notice(Notice),
 }

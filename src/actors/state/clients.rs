@@ -106,6 +106,11 @@ pub struct Clients {
 }
 
 impl Client {
+    /// The Unix time at which the client connected, in milliseconds.
+    pub fn connected_ms(&self) -> u64 {
+        self.since_ms
+    }
+
     pub fn record_activity(&self, wall_ms: u64, state: &ConnectionState, command: &'static str) {
         self.record_time(wall_ms);
         let mut latest = lock(&self.latest);

@@ -20,7 +20,7 @@ use crate::actors::state::other_meshes::OtherMeshes;
 const MAX_SYNCS_PER_OPERATION: u32 = 4;
 
 /// A value that one thread replaces and any thread reads.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Latest<T>(Mutex<T>);
 
 impl<T: Clone> Latest<T> {
@@ -37,8 +37,8 @@ impl<T: Clone> Latest<T> {
 pub struct Health {
     /// The problems of each node, including this one.
     pub problems: Latest<BTreeMap<NodeId, Vec<HealthProblem>>>,
-    /// Present while this node's commands keep failing.
-    pub failing_commands: Latest<Option<HealthProblem>>,
+    /// Whether this node's commands keep failing, or its writes wait.
+    pub service_problems: Latest<Vec<HealthProblem>>,
     /// Whether this node's latest read of its own was served.
     pub is_serving: AtomicBool,
     /// Describes the workers that do not respond.

@@ -136,10 +136,11 @@ pub struct GroupsSample {
     pub cpu_us: u64,
 }
 
-/// Asks a gateway to stop accepting clients and to close its sessions.
-#[derive(Clone, Copy, Debug, Message)]
+/// Asks a gateway to stop accepting clients and to close its sessions. Each session keeps the receiver until its
+/// commands are answered, or fails them when the value turns true.
+#[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
-pub struct Close;
+pub struct Close(pub tokio::sync::watch::Receiver<bool>);
 
 /// Tells the sessions that the ACL users have changed, or that the node has just learned them.
 #[derive(Clone, Copy, Debug, Message)]

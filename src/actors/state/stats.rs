@@ -4,11 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
-use keyval_types::Database;
+use keyval_types::{Database, Instant};
+
+use crate::actors::state::health::Latest;
 
 /// One worker's statistics. Written by that worker and read by any thread.
 #[derive(Debug, Default)]
 pub struct WorkerStats {
+    /// Since when the oldest unanswered write of the worker's clients has been seen waiting.
+    pub oldest_waiting_write: Latest<Option<Instant>>,
     /// Keys in the ranges that this node heads.
     pub keys: AtomicU64,
     /// How many of `keys` have an expiry.

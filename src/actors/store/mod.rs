@@ -13,6 +13,7 @@ pub mod key_scan;
 mod lag;
 pub mod meter;
 mod ring;
+mod routed;
 mod script_jobs;
 mod upkeep;
 pub mod waiting;

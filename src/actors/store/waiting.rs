@@ -7,10 +7,9 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use actix::Recipient;
-use keyval_dispatch::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::node::NodeMessage;
-use keyval_messages::request::{Outcome, RelayMessage, WaiterId};
+use keyval_messages::request::{Outcome, RelayMessage};
 use keyval_store::router::raw::RawCommands;
 use keyval_store::store::Outcomes;
 use keyval_types::NodeId;
@@ -18,8 +17,6 @@ use keyval_wire::frame::DATA_LIMIT;
 use rustc_hash::FxHashMap;
 
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::state::client_signals::Signal;
-use crate::actors::state::clients::Client;
 use crate::actors::state::connections;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::batches::Runs;
@@ -35,13 +32,6 @@ pub enum Requester {
         router: Arc<Recipient<Runs>>,
         /// The router's id for the batch.
         ticket: u64,
-    },
-    /// A session of the store's own worker, with one attempt of a blocking command.
-    BlockedClient {
-        /// The session's client.
-        client: Arc<Client>,
-        /// The blocking command.
-        id: WaiterId,
     },
     /// Another node, over the connection that brought the batch.
     Peer {
@@ -227,13 +217,6 @@ impl Requester {
             Self::Router { router, ticket } => {
                 deliver(&**router, Runs { ticket: *ticket, runs: runs.into_iter().collect() })
             }
-            Self::BlockedClient { client, id } => for_each_outcome(runs.into_iter(), |_, outcome| {
-                client.signals.send(match outcome {
-                    Outcome::Replied(reply) => Signal::BlockingAnswer(*id, reply.into()),
-                    Outcome::Uncertain => Signal::BlockingAnswer(*id, errors::uncertain().into()),
-                    Outcome::NotApplied(_) | Outcome::Rejected(_) => Signal::BlockingDeclined(*id),
-                });
-            }),
             Self::Peer { outbox, id, .. } => {
                 runs.into_iter().for_each(|(from, outcomes)| send_to_peer(outbox, *id, from, outcomes.into_vec()));
             }

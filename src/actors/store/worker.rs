@@ -40,6 +40,7 @@ use crate::actors::store::buffers::Buffers;
 use crate::actors::store::counters::Counted;
 use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
+use crate::actors::store::routed::RoutedCommands;
 use crate::actors::store::waiting::{Requester, Run, SessionInput, Waiting, session_of};
 
 /// Identifies a worker: node, incarnation and number.
@@ -63,6 +64,8 @@ pub struct Worker {
     pub router_inbox: LocalInbox<RawInput>,
     pub session_inbox: LocalInbox<SessionInput>,
     pub buffers: Buffers,
+    /// The commands that this worker's sessions have handed to its router.
+    pub routed: RoutedCommands,
     pub(super) node: Arc<Node>,
     store: RefCell<Store>,
     /// The buffer for the state machine's effects, reused between steps to avoid allocation.
@@ -145,6 +148,7 @@ impl Worker {
             is_settle_pending: Cell::new(false),
             armed_deadline: Cell::default(),
             buffers: Buffers::default(),
+            routed: RoutedCommands::new(node.settings.client.memory_limit / node.workers),
             counted: Cell::default(),
             command_ids: CommandIds::default(),
             lags: RefCell::default(),
@@ -284,6 +288,7 @@ impl Worker {
     /// Submits a session's raw commands to the router, together with those of the other sessions.
     #[inline]
     pub fn queue(&self, list: Box<RawCommands>) {
+        self.routed.add(list.commands.len(), list.length());
         self.router_inbox.update(|inputs| match inputs.last_mut() {
             Some(RawInput::Submit(lists)) => lists.push(list),
             _ => inputs.push(RawInput::Submit(smallvec::smallvec![list])),
@@ -343,7 +348,7 @@ impl Worker {
     pub fn register_batch(&self, batch: StoreRequests) -> Input {
         let ticket = self.waiting.next_ticket();
         let from = match &batch.requester {
-            Requester::Router { .. } | Requester::BlockedClient { .. } => self.node.me.id,
+            Requester::Router { .. } => self.node.me.id,
             Requester::Peer { node, .. } => *node,
         };
         self.waiting.register(ticket, batch.requester, batch.places, batch.requests.len());

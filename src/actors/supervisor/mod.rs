@@ -34,7 +34,7 @@ use crate::actors::runtime::exit::Exit;
 use crate::actors::state::archive::OpenedArchive;
 use crate::actors::state::markers::Marker;
 use crate::actors::state::messages::Shutdown;
-use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
+use crate::actors::state::node::Node;
 use crate::actors::state::security;
 use crate::actors::state::tls::Tls;
 use crate::io::streams::Listener;
@@ -203,13 +203,14 @@ impl Handler<Shutdown> for Supervisor {
     type Result = ();
 
     fn handle(&mut self, Shutdown { reason, exit }: Shutdown, context: &mut Context<Self>) {
-        if exit != Exit::Left || self.node.is_closing() {
+        if exit != Exit::Left {
             return self.exit(&reason, exit);
         }
         // A node that has left stores nothing, but may still be forwarding commands, so give its clients time for their replies.
-        self.node.close_client_ports();
-        let drained = sleep(CLIENT_DRAIN_TIME).into_actor(self); // deliberate delay: the grace period for replies
-        context.spawn(drained.map(move |(), supervisor, _| supervisor.exit(&reason, exit)));
+        let node = self.node.clone();
+        let give_up = sleep(node.timing().failure_timeout); // deliberate delay: the wait for replies
+        let closed = async move { node.close_client_ports(give_up).await };
+        context.spawn(closed.into_actor(self).map(move |(), supervisor, _| supervisor.exit(&reason, exit)));
     }
 }
 

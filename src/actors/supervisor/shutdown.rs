@@ -2,7 +2,8 @@
 //!
 //! With `node.on_term = leave` the node drains its ranges and leaves the roster. Otherwise it keeps its place and only
 //! takes its replicas out of service. Either must fit into `node.grace`. The process exits with a failure if changes
-//! remain unarchived. The node fails `/health` for `node.linger` before it closes its ports.
+//! remain unarchived. The node fails `/health` for `node.linger` before it closes its ports, and then waits for
+//! the outcomes of the commands that it has sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use keyval_messages::node::report::Report;
 use keyval_messages::ownership::Order;
 use keyval_messages::peer::Lane;
 use keyval_settings::OnTerm;
+use keyval_store::router::GRACE;
 use tokio::sync::oneshot;
 
 use super::{closing, own_drain, planned_stop};
@@ -21,12 +23,16 @@ use crate::actors::archive::monitor;
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::OrderRequest;
-use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
+use crate::actors::state::node::Node;
 
 /// How long a commander that steps down waits for another node to take over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(400);
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// For how many failure timeouts a stopping node without a commander or peers waits for its clients'
+/// commands. That outlasts an election.
+const ISOLATION_TIMEOUTS: u32 = 4;
 
 /// How long a node that failed to drain tries to leave the roster anyway.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,7 +50,9 @@ pub async fn close_when_drained(node: Arc<Node>) {
             let period = node.timing().failure_timeout + node.settings.node.linger;
             sleep(period).await; // deliberate delay: the redirection period
             if node.is_drained() {
-                return node.close_client_ports();
+                // Only a command that waits for a lock or a large value takes longer.
+                let give_up = sleep(2 * (node.settings.park() + GRACE)); // deliberate delay: the wait for replies
+                return node.close_client_ports(give_up).await;
             }
         }
         changed.await;
@@ -103,8 +111,11 @@ async fn shut_down(node: &Arc<Node>) -> Exit {
         withdraw_replicas(node, handover_budget(node) - lingered).await;
     }
     closing::wait_for_clients(node).await;
-    node.close_client_ports();
-    sleep(CLIENT_DRAIN_TIME).await; // deliberate delay: the grace period for replies
+    let budget = handover_budget(node).saturating_sub(node.now().instant.since(started)).max(HANDOVER_TIMEOUT);
+    let give_up = async {
+        let _ = timeout(budget, isolated(node, node.timing().failure_timeout * ISOLATION_TIMEOUTS)).await;
+    };
+    node.close_client_ports(give_up).await;
     // The service manager may kill the process when the grace period ends.
     let remaining = node.settings.node.grace.saturating_sub(node.now().instant.since(started));
     let limit = remaining.clamp(MIN_FLUSH_TIMEOUT, MAX_FLUSH_TIMEOUT);

@@ -203,7 +203,7 @@ fn every_element_is_delivered_once_when_the_head_is_killed() {
 #[test]
 fn a_push_wakes_a_client_without_waiting_for_a_timer() {
     // A client that only noticed pushes when it renews its request would need 30 s for each.
-    let mesh = settled(Plan::of(3, 2).with("KEYVAL__CLIENT__PARK", "30s"));
+    let mesh = settled(Plan::of(3, 2));
     let mut pusher = connect(&mesh.nodes[0].client);
     for node in 0..3 {
         let (mut waiter, mut delays) = (connect(&mesh.nodes[node].client), Vec::new());

@@ -115,7 +115,7 @@ fn an_endless_script_is_rolled_back_and_causes_no_failover() {
     let stopped = "ERR the script was stopped and rolled back: it exceeded the time limit of 5s";
     assert_eq!([client.reply(), client.reply()].map(|reply| show(reply.expect("a reply"))), [stopped, "5"]);
     assert_eq!((mesh.holders(0, "k"), mesh.commander(&[0, 1, 2])), (holders, commander));
-    assert!(mesh.is_well(0));
+    until("status no longer reports the write that waited", PATIENCE, || mesh.is_well(0));
 }
 
 #[test]

@@ -9,6 +9,7 @@ pub mod kill_each_role;
 pub mod node_loss;
 pub mod outage;
 pub mod paused_replica;
+pub mod pauses;
 pub mod repair;
 pub mod returning_head;
 pub mod sick;

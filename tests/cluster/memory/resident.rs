@@ -106,7 +106,7 @@ fn a_node_evicts_or_refuses_before_it_outgrows_its_container() {
     let root = tempfile::tempdir().expect("a folder");
     set_limit(root.path(), &LIMIT.to_string());
     let plan = plan(1, 1).with("KEYVAL_CGROUP_ROOT", root.path().to_str().expect("UTF-8"));
-    let plan = plan.with("KEYVAL__MEMORY__MAX", "0B").with("KEYVAL__CLIENT__PARK", "30s");
+    let plan = plan.with("KEYVAL__MEMORY__MAX", "0B");
     let mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__FAILURE_TIMEOUT", "500ms"));
     let client = &mut mesh.client(0);
     let value = Noise(20_000);

@@ -208,8 +208,8 @@ fn a_failover_with_a_longer_timeout_is_still_only_a_pause() {
     let mesh = Mesh::of(small(3).spread());
     mesh.until_settled(0, PATIENCE);
     set(&mesh, "failure_timeout", "4s");
-    until("every node waits longer", PATIENCE, || {
-        (0..3).all(|node| value_at(&mesh, node, "client.park").as_deref() == Some("12s"))
+    until("every node has the longer timeout", PATIENCE, || {
+        (0..3).all(|node| value_at(&mesh, node, "failure_timeout").as_deref() == Some("4s"))
     });
     let commander = mesh.commander(&[0, 1, 2]).0;
     let frozen = mesh.others(commander)[0];

@@ -238,7 +238,7 @@ fn write_in_order(mut client: Client, writer: usize, stop_signal: &StopSignal) {
 fn a_million_keys_are_backed_up_under_load_although_the_commander_is_killed_during_the_copy() {
     const WRITERS: usize = 4;
     let (target, keys) = (tempfile::tempdir().expect("a folder"), number_from_environment("KEYVAL_KEYS", 1_000_000));
-    let plan = Plan::of(3, 2).hasty().with("KEYVAL__CLIENT__PARK", "30s");
+    let plan = Plan::of(3, 2).hasty();
     {
         let mesh = Mesh::of(scheduled(plan.clone(), "10s", text(target.path())));
         mesh.until_settled(0, PATIENCE);

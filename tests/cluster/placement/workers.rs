@@ -25,7 +25,6 @@ fn plan(nodes: usize) -> Plan {
         .with_fixed_heads()
         .with("KEYVAL__MESH__RANGES", "16")
         .with("KEYVAL__FAILURE_TIMEOUT", "5s")
-        .with("KEYVAL__CLIENT__PARK", "30s")
         .with("KEYVAL__NODE__WORKERS", &WORKERS.to_string())
         .with("KEYVAL__NODE__ACTIVATE_WORKERS_AT", "4%")
 }

@@ -1,10 +1,13 @@
-//! Processes the `Ready` batches of raft-rs in a safe order: persist, then send, then apply.
+//! Processes the `Ready` batches of raft-rs in a safe order: persist, then send.
 //!
 //! The entries and the hard state of a batch go to disk as one [`JournalWrite`]. Messages that depend on them wait in [`PendingWrites`] until
 //! `Persisted` arrives. A follower's messages wait, except for its heartbeat responses in a durable term: they promise nothing, and a
 //! leader would resign without them (guard H8). A leader's messages may be sent at once, because its own entries count towards a commit
 //! only when they are durable. They do wait for its term to be durable: raft-rs elects a sole voter without waiting for the disk, and a
 //! node that lost its term in a crash would lead the same term twice.
+//!
+//! A committed entry is applied at once, even if this node's journal lacks it. A majority has it, and
+//! a chain that waited for one slow disk in each new epoch would hold up its clients (guard H8).
 //!
 //! The commit index is persisted with the next write, or after one failure timeout. A node that loses it learns it again from the leader,
 //! and a separate write per commit would double the disk work while ranges move.
@@ -195,7 +198,17 @@ impl Election {
         if let Some(leader_state) = &mut self.leader_state {
             reads.iter().for_each(|read| leader_state.rounds.on_majority(&read.request_ctx, read.index));
         }
-        self.apply_all(&committed, effects);
+        // raft-rs hands out only the committed entries that are durable here.
+        let durable = committed.last().map(|entry| entry.index);
+        let awaits_journal = self.writes.is_saving_snapshot() || planted::is(Bug::AppliesAfterSync);
+        let last = if awaits_journal { durable.unwrap_or(0) } else { self.node.raft.raft_log.committed };
+        self.apply_all(&self.storage().unapplied_until(last), effects);
+        if let Some(durable) = durable {
+            self.node.advance_apply_to(durable);
+        }
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.replan |= durable.is_some();
+        }
     }
 
     fn send_or_hold(
@@ -273,11 +286,8 @@ impl Election {
             self.node.mut_store().set_applied(entry);
             self.report_overwritten_proposal(entry);
         }
-        if let Some(last) = committed.last() {
-            self.node.advance_apply_to(last.index);
-            if let Some(leader_state) = &mut self.leader_state {
-                leader_state.replan = true;
-            }
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.replan |= !committed.is_empty();
         }
     }
 
@@ -389,7 +399,9 @@ impl Election {
     /// index.
     fn persist_deferred(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let hard = self.node.raft.hard_state();
-        if let Some(snapshot) = self.node.mut_store().compact() {
+        // raft-rs still reads the entries that it does not count as applied.
+        let may_compact = self.node.raft.raft_log.applied == self.storage().applied().index;
+        if may_compact && let Some(snapshot) = self.node.mut_store().compact() {
             let mut save = self.writes.write(now, hard, &[]);
             save.snapshot = Some(snapshot);
             effects.push(Effect::Persist(save));

@@ -135,6 +135,12 @@ impl RaftStorage {
         self.applied
     }
 
+    /// The entries after the last applied one, up to the index `last`.
+    pub(super) fn unapplied_until(&self, last: u64) -> Vec<lib::Entry> {
+        let unapplied = &self.entries[(self.applied.index - self.truncated.index) as usize..];
+        unapplied.iter().take_while(|entry| entry.index <= last).cloned().collect()
+    }
+
     /// Records that an entry has been applied.
     pub(super) fn set_applied(&mut self, entry: &lib::Entry) {
         assert!(entry.index == self.applied.index + 1, "applied {} after {:?}", entry.index, self.applied);

@@ -18,6 +18,9 @@ const SAMPLES: usize = 4;
 /// A sync of this many failure timeouts makes a write that waits for it time out now and then.
 const BLOCKING_TIMEOUTS: u32 = 2;
 
+/// A probe that has not ended after this many heartbeat intervals is reported with its time so far.
+const HANGING_BEATS: u32 = 50;
+
 /// A sync that takes this long is slow, and must be reported as [`Input::SlowSync`](super::Input::SlowSync).
 pub fn slow_sync_time(timing: &Timing) -> Duration {
     timing.heartbeat_interval()
@@ -39,7 +42,8 @@ pub(super) struct DiskMonitor {
 enum Probing {
     #[default]
     Off,
-    Running,
+    /// Counts heartbeat intervals, so that a pause of the process is not blamed on its disk.
+    Running(u32),
     DueAt(Instant),
 }
 
@@ -51,15 +55,20 @@ impl DiskMonitor {
         }
     }
 
-    /// Starts the next probe if it is due. Runs once per heartbeat interval.
-    pub fn on_timer(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if matches!(self.probing, Probing::DueAt(at) if at <= now) {
-            self.probe(effects);
+    /// Starts the next probe if it is due, and notices one that hangs. Runs once per heartbeat interval.
+    pub fn on_timer(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
+        match self.probing {
+            Probing::DueAt(at) if at <= now => self.probe(effects),
+            Probing::Running(HANGING_BEATS) => {
+                self.verdict = self.verdict.max(Some(timing.heartbeat_interval() * HANGING_BEATS));
+            }
+            Probing::Running(beats) => self.probing = Probing::Running(beats + 1),
+            Probing::Off | Probing::DueAt(_) => {}
         }
     }
 
     fn probe(&mut self, effects: &mut Vec<Effect>) {
-        self.probing = Probing::Running;
+        self.probing = Probing::Running(0);
         effects.push(Effect::ProbeDisk);
     }
 

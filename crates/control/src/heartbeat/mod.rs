@@ -411,7 +411,7 @@ impl Heartbeat {
         self.review_contact(now, timing);
         self.watch_links(now, &pace, effects);
         self.check_links(now, timing, effects);
-        self.disk.on_timer(now, effects);
+        self.disk.on_timer(now, timing, effects);
         if !sites::fires(Site::NoBeacon) {
             let targets = self.targets.clone();
             self.send_heartbeats(now, &targets, effects);

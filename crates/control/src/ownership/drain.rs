@@ -2,7 +2,8 @@
 //!
 //! A drain is committed (`Command::Drain`), so it survives changes of commander and restarts of the node. Placement assigns the
 //! node's ranges to other drones, and the usual steps remove it from each chain once its replacement serves. The node gives up its
-//! vote and any leadership at once. It is removed from the roster shortly after the last chain has dropped it.
+//! vote and any leadership at once. It is removed from the roster shortly after the last chain has dropped it, once
+//! its clients have their replies: the replicas forget the numbered writes of a node that has left.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -53,10 +54,16 @@ impl Drained {
     }
 
     /// The Raft command that removes a node from the roster once it has held no ranges for
-    /// `GRACE_TIMEOUTS` failure timeouts and `linger`.
-    pub fn next(&self, now: Instant, dictionary: &Dictionary, linger: Duration) -> Option<Command> {
+    /// `GRACE_TIMEOUTS` failure timeouts and `linger`, and has no clients left.
+    pub fn next(
+        &self,
+        now: Instant,
+        dictionary: &Dictionary,
+        liveness: &Liveness,
+        linger: Duration,
+    ) -> Option<Command> {
         let span = dictionary.settings.timing.failure_timeout * GRACE_TIMEOUTS + linger;
-        let is_due = |(_, since): &(&NodeId, &Instant)| now.since(**since) >= span;
+        let is_due = |(node, since): &(&NodeId, &Instant)| now.since(**since) >= span && !liveness.has_clients(**node);
         let (node, _) = self.since.iter().filter(|_| dictionary.roster.len() > 1).find(is_due)?;
         Some(Command::Remove { node: *node, cause: Cause::Drained(*node) })
     }

@@ -121,6 +121,13 @@ impl Liveness {
         }
     }
 
+    /// Whether a draining node runs, and has clients whose commands are not settled yet.
+    pub fn has_clients(&self, node: NodeId) -> bool {
+        let is_running =
+            node == self.me.node || self.statuses.get(&node).is_some_and(|status| status.failure.is_none());
+        is_running && self.problems.get(&node).is_some_and(|problems| problems.contains(&HealthProblem::HasClients))
+    }
+
     pub fn on_indexed(&mut self, versions: BTreeMap<NodeId, Version>) {
         self.indexed = versions;
     }

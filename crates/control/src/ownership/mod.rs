@@ -313,7 +313,8 @@ impl Ownership {
 
     /// On the commander, emits an event for a reachable node that reports problems.
     fn report_unhealthy(&self, node: NodeId, ailing: &[HealthProblem], effects: &mut Vec<Effect>) {
-        if let (Some(published), Some(_), false) = (&self.published, &self.leader, ailing.is_empty()) {
+        let has_trouble = ailing.iter().any(HealthProblem::is_trouble);
+        if let (Some(published), Some(_), true) = (&self.published, &self.leader, has_trouble) {
             let text = format!(
                 "{} is reachable but unhealthy: {}",
                 published.dictionary.name_of(node),

@@ -237,9 +237,7 @@ fn patience(timing: &Timing, failures: u32) -> Duration {
 }
 
 /// How long a shard is left alone, after this many earlier failures. Its clients thus wait for a
-/// tenth of the time at most. The pause goes on growing after the patience has stopped: calling a
-/// seal off starts an epoch, in which the head sends its pending writes again, and a large write on
-/// a slow link must arrive between two attempts.
+/// tenth of the time at most.
 fn retry_pause(timing: &Timing, failures: u32) -> Duration {
     timing.heartbeat_interval() * (10 << failures)
 }

@@ -358,7 +358,7 @@ impl PendingRequests {
             .or_else(|| remove_absent(now, dictionary, liveness))
             .or_else(|| remove_stopped(now, dictionary, liveness))
             .or_else(|| remove_replaced(dictionary, liveness))
-            .or_else(|| self.drained.next(now, dictionary, self.linger))
+            .or_else(|| self.drained.next(now, dictionary, liveness, self.linger))
             .or_else(|| self.raise_feature_level(dictionary))
             .or_else(|| self.users.next(dictionary))
             .or_else(|| self.config.next(dictionary))

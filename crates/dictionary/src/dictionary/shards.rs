@@ -12,7 +12,7 @@ use std::sync::Arc;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Regroup;
 use keyval_messages::ownership::{Cause, Chain};
-use keyval_types::{Epoch, FeatureLevel, RangeId, Sequence, ShardId, Stamp};
+use keyval_types::{Epoch, FeatureLevel, Generation, RangeId, Sequence, ShardId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use super::Dictionary;
@@ -41,12 +41,16 @@ pub(super) struct ShardRecord {
     /// absent, as always below feature level 11, the shard's id is that index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     worker: Option<u16>,
+    /// The chain's generation when this shard began and, for each range, the one in which it had
+    /// last restarted. Absent if those are all the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    generations: Option<(Generation, Vec<Generation>)>,
 }
 
 impl ShardRecord {
     /// The record of a shard that has no parents.
     fn first(ranges: Vec<RangeId>, worker: Option<u16>) -> Self {
-        Self { ranges, base: Stamp::default(), seals: Vec::new(), begun: Vec::new(), worker }
+        Self { ranges, base: Stamp::default(), seals: Vec::new(), begun: Vec::new(), worker, generations: None }
     }
 }
 
@@ -81,6 +85,18 @@ impl Shard {
         let record = self.record.as_ref().filter(|record| chain.begun < record.base.epoch);
         let own = record.and_then(|record| record.begun.get(record.ranges.binary_search(&range).ok()?));
         own.copied().unwrap_or(chain.begun)
+    }
+
+    /// The generation in which one of the ranges last restarted, given the shard's chain. Unlike the
+    /// chain's `generation`, no merge raises it, so it changes only when the range loses its reply log.
+    pub fn generation_of(&self, range: RangeId, chain: &Chain) -> Generation {
+        let Some(ShardRecord { ranges, generations: Some((first, own)), .. }) = self.record.as_deref() else {
+            return chain.generation;
+        };
+        match ranges.binary_search(&range) {
+            Ok(index) if chain.generation == *first => own[index],
+            _ => chain.generation,
+        }
     }
 
     /// The last write of the shard from which a range of this one came.
@@ -156,7 +172,9 @@ impl Shards {
             let first = record.ranges.first().ok_or("a shard has no range")?;
             let chain = chains.get(usize::from(first.0)).cloned().ok_or("a shard has an unknown range")?;
             let fits = |length: usize| length == 0 || length == record.ranges.len();
-            if !record.ranges.is_sorted() || !fits(record.seals.len()) || !fits(record.begun.len()) {
+            let has_generations = record.generations.as_ref().is_none_or(|(_, own)| own.len() == record.ranges.len());
+            if !record.ranges.is_sorted() || !fits(record.seals.len()) || !fits(record.begun.len()) || !has_generations
+            {
                 return Err("a shard is malformed".into());
             }
             for range in &record.ranges {
@@ -256,7 +274,12 @@ impl Dictionary {
         let record = |ranges: &Vec<RangeId>| {
             let begun_of = |range: &RangeId| self.shard_with(*range).begun_of(*range, self.chain(*range));
             let begun: Vec<Epoch> = ranges.iter().map(begun_of).collect();
+            let generation_of = |range: &RangeId| self.shard_with(*range).generation_of(*range, self.chain(*range));
+            let own: Vec<Generation> = ranges.iter().map(generation_of).collect();
+            let keeps_generations = self.feature_level >= FeatureLevel::OWN_GENERATIONS
+                && own.iter().any(|generation| *generation != chain.generation);
             ShardRecord {
+                generations: keeps_generations.then_some((chain.generation, own)),
                 ranges: ranges.clone(),
                 base,
                 seals: ranges.iter().map(|range| seals[&self.shard_of(*range)]).collect(),

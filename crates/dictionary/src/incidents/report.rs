@@ -344,7 +344,7 @@ impl<'a> Reporter<'a> {
             HealthProblem::BrokenLink(_) => subject.trigger == Trigger::Link,
             HealthProblem::ArchiveFailed => subject.trigger == Trigger::Archive,
             HealthProblem::SlowDisk { blocks_writes, .. } => *blocks_writes && subject.trigger == Trigger::Archive,
-            HealthProblem::Other(_) | HealthProblem::PoorLink(..) | HealthProblem::FailingCommands { .. } => false,
+            _ => false,
         }) && !self.recorded().any(|later| later.id > incident.id && later.is_failure() && later.names(node))
     }
 }

@@ -33,7 +33,6 @@ impl Case {
             id: WaiterId { incarnation: Incarnation(1), client: 7, first_attempt: 0 },
             request: RangeRequest::command(RangeId(0), words, true),
             timeout: Duration::from_millis(timeout_ms),
-            park: Duration::from_secs(1),
         };
         let mut case = Self { command: BlockingCommand::new(config, Instant(0)), now: Now::default() };
         let attempt = case.step(Input::Timer);
@@ -44,7 +43,7 @@ impl Case {
     /// A `BLPOP` that is woken, and whose second attempt is outstanding.
     fn woken(timeout_ms: u64) -> Self {
         let mut case = Self::start("BLPOP k 0", timeout_ms);
-        assert_eq!(case.reply(BlockingReply::Blocked(Vec::new())), "AWAIT 1-7-0 1000");
+        assert_eq!(case.reply(BlockingReply::Blocked(Vec::new())), "AWAIT 1-7-0 30000");
         assert_eq!(case.reply(BlockingReply::Woken), "ATTEMPT k 1-7-0 1 BLPOP k 0");
         case
     }
@@ -85,17 +84,8 @@ fn a_timeout_leaves_the_line_and_replies_with_a_null() {
     assert!(!case.command.is_blocked());
     case.reply(BlockingReply::Blocked(Vec::new()));
     assert!(case.command.is_blocked());
-    assert_eq!(case.reply(BlockingReply::Idle), "AWAIT 1-7-0 2000");
+    assert_eq!(case.reply(BlockingReply::Idle), "AWAIT 1-7-0 30000");
     assert_eq!(case.after(SECOND), "LEAVE 1-7-0; NullArray");
-}
-
-#[test]
-fn an_idle_client_soon_asks_only_twice_a_minute() {
-    let mut case = Case::start("BLPOP k 0", 0);
-    case.reply(BlockingReply::Blocked(Vec::new()));
-    for seconds in [2, 4, 8, 16].into_iter().chain([30; 40]) {
-        assert_eq!(case.reply(BlockingReply::Idle), format!("AWAIT 1-7-0 {seconds}000"));
-    }
 }
 
 #[test]
@@ -121,27 +111,8 @@ fn further_attempts_of_xread_use_the_ids_of_the_first() {
 }
 
 #[test]
-fn an_uncertain_attempt_is_recalled_until_a_head_knows_its_result() {
-    let mut case = Case::woken(1_000);
-    assert_eq!(case.reply(errors::uncertain()), "RECALL 1-7-0 1");
-    assert_eq!(case.reply(errors::uncertain()), "");
-    assert_eq!(case.after(2 * SECOND), "RECALL 1-7-0 1");
-    assert_eq!(case.reply(ELEMENT), "Integer(42)");
-}
-
-#[test]
-fn another_attempt_follows_only_if_the_last_is_known_to_have_taken_nothing() {
-    for (delay, reply, expected) in [
-        (SECOND, BlockingReply::NotApplied, "ATTEMPT k 1-7-0 2 BLPOP k 0"),
-        (SECOND, BlockingReply::Forgotten, "UNCERTAIN"),
-        (RECALL_WINDOW, BlockingReply::NotApplied, "UNCERTAIN"),
-        (RECALL_WINDOW, BlockingReply::Result(errors::try_again()), "UNCERTAIN"),
-    ] {
-        let mut case = Case::woken(0);
-        case.reply(errors::uncertain());
-        case.after(delay);
-        assert_eq!(case.reply(reply), expected);
-    }
+fn no_attempt_follows_one_whose_outcome_stays_unknown() {
+    assert_eq!(Case::woken(0).reply(errors::uncertain()), "UNCERTAIN");
 }
 
 #[test]

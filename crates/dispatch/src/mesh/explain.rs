@@ -200,7 +200,7 @@ fn explain_node(view: &View<'_>, published: &Published, node: NodeId) -> Explana
             now.push(format!("incarnations up to {dead} are known to have exited"));
         }
     }
-    if let Some(faults) = view.ailing.get(&node).filter(|faults| !faults.is_empty()) {
+    if let Some(faults) = view.ailing.get(&node).filter(|faults| faults.iter().any(HealthProblem::is_trouble)) {
         now.push(format!("reports that it is unhealthy: {}", HealthProblem::join(faults)));
     }
     let events = newest_events(view, |event| event.node == Some(node));

@@ -59,9 +59,9 @@ impl Keyspace {
     }
 
     /// The number of elements in large collections, including those that no key refers to (orphans) and the internal records of
-    /// blocking pops and cross-range transactions.
+    /// cross-range transactions.
     pub fn element_count(&self) -> usize {
-        self.large.live().elements + self.orphan_count() + self.receipt_count() + self.ledger_count()
+        self.large.live().elements + self.orphan_count() + self.ledger_count()
     }
 
     /// The number of keys and elements.
@@ -74,6 +74,11 @@ impl Keyspace {
     #[inline]
     pub fn orphan_count(&self) -> usize {
         self.large.orphaned().elements
+    }
+
+    /// Builds changes that delete up to `limit` receipts.
+    pub(crate) fn sweep_receipts(&self, limit: Amount) -> Vec<Change> {
+        self.large.sweep_receipts(limit)
     }
 
     /// The memory of the [orphans](Keyspace::orphan_count), which the head deletes in the background.

@@ -37,7 +37,6 @@ mod page;
 mod prefetch;
 mod read_samples;
 pub mod readers;
-mod receipts;
 mod record;
 mod records;
 mod relocation;
@@ -214,11 +213,7 @@ impl Keyspace {
 
     /// The total length of keys, values and elements, which is the same on every replica.
     pub fn data_bytes(&self) -> usize {
-        self.data
-            + self.large.live().data_bytes
-            + self.large.orphaned().data_bytes
-            + self.receipt_bytes()
-            + self.large.ledger().data_bytes
+        self.data + self.large.live().data_bytes + self.large.orphaned().data_bytes + self.large.ledger().data_bytes
     }
 
     /// The number of keys that match a predicate, including expired ones.

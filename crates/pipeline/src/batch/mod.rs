@@ -17,7 +17,7 @@ use keyval_dispatch::{Merge, errors, transaction};
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::groups::Locator;
-use keyval_engine::commands::signal::error_text;
+use keyval_engine::commands::signal::{error_text, is_unavailable};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::batch::MAX_BATCH_COMMANDS;
 use keyval_messages::client::Reply;
@@ -66,6 +66,8 @@ pub struct Batch {
     /// The position of the last command and its filter, if it lists keys for a restricted user.
     filter: Option<Box<(u32, KeyFilter)>>,
     pub(crate) pop: Pop,
+    /// Whether a command that must wait is the last of the batch, because the worker holds too many.
+    pub(crate) is_throttled: bool,
 }
 
 #[derive(Debug)]
@@ -159,7 +161,8 @@ impl Batch {
 
     #[inline]
     pub(crate) fn has_room_unless_sealed(&self, output: &BytesMut) -> bool {
-        output.len() + self.held() < MAX_UNREAD_BYTES && self.slots.len() < MAX_BATCH_COMMANDS && self.pop.is_none()
+        let max_commands = if self.is_throttled { 1 } else { MAX_BATCH_COMMANDS };
+        output.len() + self.held() < MAX_UNREAD_BYTES && self.slots.len() < max_commands && self.pop.is_none()
     }
 
     /// Whether an atomic multi-key command may be added although the batch is sealed.
@@ -648,6 +651,27 @@ impl Batch {
         self.stages.clear();
         self.failure.iter_mut().for_each(|failure| failure.place = None);
         false
+    }
+
+    /// Whether a command that may write is unanswered.
+    pub fn has_open_write(&self) -> bool {
+        self.slots.iter().any(|slot| slot.is_open() && slot.write.is_some())
+    }
+
+    /// Drops the replies of the last commands, if those have had no effect and no earlier one is
+    /// unanswered. A client whose connection then closes may send them to another node.
+    pub fn drop_unserved(&mut self) {
+        let is_unserved = |slot: &Slot| match &slot.state {
+            State::Ready(reply) => is_unavailable(reply),
+            _ => slot.is_open() && slot.write.is_none(),
+        };
+        let served = self.slots.iter().rposition(|slot| !is_unserved(slot)).map_or(0, |last| last + 1);
+        if !self.slots.iter().take(served).any(Slot::is_open) {
+            let first = (self.written + served) as u32;
+            self.fail_unanswered();
+            self.muted.retain(|place| *place < first);
+            self.mute_from(first);
+        }
     }
 
     pub(crate) fn fail_unanswered(&mut self) {

@@ -2,7 +2,7 @@
 //! another head. It is the last of its batch.
 //!
 //! If its head is replaced meanwhile, or cannot confirm the pop in time, the router sends it again
-//! like any write, but for up to 30 s. If it takes nothing, its reply is a null. The client must not
+//! like any write. If it takes nothing, its reply is a null. The client must not
 //! see that, so the command starts over, and then waits its turn.
 
 use bytes::Bytes;

@@ -107,7 +107,10 @@ impl Replication {
             assert!(!self.serves(), "{self}: promoted without a complete copy");
             self.suspend_partial_copy(dataset, ctx);
         }
-        self.send_hello(ctx);
+        // A `Hello` would have the writes on their way sent again. The predecessor's probe follows them.
+        if !self.upstream.has_stream_since(self.epoch()) {
+            self.send_hello(ctx);
+        }
         let (downstream, mut source) = self.as_source();
         downstream.probe(&mut source, ctx);
     }

@@ -25,11 +25,12 @@ impl Replication {
         if let ChainMessage::Released = frame.message {
             return self.authority.on_released(&self.membership, frame.epoch, sender, ctx.instant());
         }
-        // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (guard G3), and a lower one is
-        // stale (guard G4). The neighbours resynchronise with `Hello` once they share an epoch, which recovers whatever is lost
-        // here. An incarnation that is not a member has no neighbours (guard G1).
-        if frame.epoch != self.epoch() || !self.membership.is_member() {
+        // An incarnation that is not a member has no neighbours (guard G1).
+        if !self.membership.is_member() {
             return;
+        }
+        if frame.epoch != self.epoch() {
+            return self.on_frame_of_other_epoch(dataset, sender, frame, ctx);
         }
         // A message is accepted only from the neighbour that sends its kind, in its listed
         // incarnation (guard G4).
@@ -43,6 +44,28 @@ impl Replication {
             self.on_message(dataset, frame.range, frame.message, ctx);
         } else {
             self.on_distant_message(sender, frame.message, ctx);
+        }
+    }
+
+    /// A higher epoch counts only once the dictionary has it (guard G3), and a lower one is stale (guard G4), except for
+    /// the writes of an unbroken stream (guard G38). `Hello` recovers whatever is dropped here.
+    #[cold]
+    fn on_frame_of_other_epoch<C: Context>(
+        &mut self,
+        dataset: &mut impl StateMachine<C>,
+        sender: Peer,
+        frame: ChainFrame,
+        ctx: &mut C,
+    ) {
+        if self.upstream.predecessor() != Some(sender) {
+            return;
+        }
+        match frame.message {
+            ChainMessage::Forward { previous, writes } if self.upstream.has_stream_since(frame.epoch) => {
+                self.on_earlier_forward(dataset, previous, &writes, ctx);
+            }
+            _ if frame.epoch > self.epoch() => self.upstream.break_stream(),
+            _ => {}
         }
     }
 
@@ -130,6 +153,7 @@ impl Replication {
     pub fn link_down(&mut self, dataset: &mut impl Dataset, node: NodeId, ctx: &mut impl Context) {
         self.downstream.on_link_down(node, ctx);
         if self.upstream.receives_from(node) {
+            self.upstream.break_stream();
             self.abandon_partial_copy(dataset, ctx);
         }
     }

@@ -11,7 +11,7 @@ use crate::dataset::StateMachine;
 use crate::upstream::Reception;
 
 impl Replication {
-    /// Reports this replica's last write to the predecessor (`Hello`), as on every new link and in every new epoch.
+    /// Reports this replica's last write to the predecessor (`Hello`).
     pub(super) fn send_hello(&mut self, ctx: &mut impl Context) {
         // Writes from the start of the log would replace all ranges of an old copy at once, so it
         // is reported by a stamp that no log has.
@@ -37,7 +37,12 @@ impl Replication {
             () if planted::is(Bug::StampBySequence) => previous.sequence == self.applied().sequence,
             () => previous == self.applied(),
         };
-        match self.upstream.on_forward(is_next && !self.copy.has_old(), writes.is_empty(), ctx.instant()) {
+        match self.upstream.on_forward(
+            is_next && !self.copy.has_old(),
+            writes.is_empty(),
+            self.membership.epoch(),
+            ctx.instant(),
+        ) {
             Reception::Apply => {}
             Reception::Ignore => return,
             Reception::SendHello => return self.send_hello(ctx),
@@ -50,10 +55,35 @@ impl Replication {
             self.copy.complete(None);
             self.schedule_flush(ctx);
         }
+        self.accept_forward(dataset, previous, &writes, ctx);
+    }
+
+    /// Handles writes that were on their way when the epoch changed (guard G38). They are acknowledged only after the
+    /// predecessor's probe of this epoch, which follows them.
+    pub(super) fn on_earlier_forward<C: Context>(
+        &mut self,
+        dataset: &mut impl StateMachine<C>,
+        previous: Stamp,
+        writes: &Writes,
+        ctx: &mut C,
+    ) {
+        if previous == self.applied() && !writes.is_empty() && self.log.has_ranges_of(writes) {
+            self.accept_forward(dataset, previous, writes, ctx);
+        }
+    }
+
+    #[inline]
+    fn accept_forward<C: Context>(
+        &mut self,
+        dataset: &mut impl StateMachine<C>,
+        previous: Stamp,
+        writes: &Writes,
+        ctx: &mut C,
+    ) {
         self.log.note_groups_version(writes.groups_version());
-        let is_complete = self.apply_forwarded(dataset, previous, &writes, ctx);
+        let is_complete = self.apply_forwarded(dataset, previous, writes, ctx);
         let in_flight = self.log.in_flight(&self.membership);
-        self.replies.on_forward(previous.sequence, &writes, in_flight, &mut ctx.resources_mut().replies);
+        self.replies.on_forward(previous.sequence, writes, in_flight, &mut ctx.resources_mut().replies);
         if !is_complete || sites::fires(Site::HelloAgain) {
             self.send_hello(ctx);
         }

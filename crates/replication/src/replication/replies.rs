@@ -1,6 +1,7 @@
 //! Connects the reply log to the writes that its entries travel with.
 
 use keyval_messages::response::Response;
+use keyval_types::RangeId;
 
 use super::Replication;
 use crate::exactly_once::WriteId;
@@ -9,8 +10,8 @@ use crate::replies::{SharedReplies, Verdict};
 impl Replication {
     /// Decides whether this head runs a numbered command, which is about to run.
     #[inline]
-    pub fn verdict(&mut self, id: &WriteId, writes: bool, shared: &mut SharedReplies) -> Verdict {
-        self.replies.verdict(id, writes, &self.membership, shared)
+    pub fn verdict(&mut self, id: &WriteId, range: RangeId, writes: bool, shared: &mut SharedReplies) -> Verdict {
+        self.replies.verdict(id, range, writes, &self.membership, shared)
     }
 
     /// Records the reply of a command that has run and is not committed yet. Its write will take

@@ -4,7 +4,7 @@
 use keyval_messages::client::Reply;
 use keyval_messages::response::Response;
 
-use keyval_types::Generation;
+use keyval_types::RangeId;
 
 use super::{ReplyLog, SharedReplies, restore};
 use crate::exactly_once::overtaken;
@@ -25,6 +25,7 @@ impl ReplyLog {
     pub fn verdict(
         &mut self,
         id: &WriteId,
+        range: RangeId,
         writes: bool,
         membership: &Membership,
         shared: &mut SharedReplies,
@@ -36,13 +37,20 @@ impl ReplyLog {
             Some(sender) if id.number < sender.low_water => Verdict::Answer(given_up().into()),
             // Only a resend can have run ahead of the first attempt.
             Some(sender) if id.number >= sender.resent_below => Verdict::Run,
-            Some(sender) => self.look_up(id, id.number < sender.in_doubt_below, writes, membership.chain().generation),
+            Some(sender) => self.look_up(id, id.number < sender.in_doubt_below, writes, range, membership),
         }
     }
 
     /// `may_be_overtaken` is whether this store may have seen the command in doubt.
     #[cold]
-    fn look_up(&mut self, id: &WriteId, may_be_overtaken: bool, writes: bool, current: Generation) -> Verdict {
+    fn look_up(
+        &mut self,
+        id: &WriteId,
+        may_be_overtaken: bool,
+        writes: bool,
+        range: RangeId,
+        membership: &Membership,
+    ) -> Verdict {
         let lost = || Response::Reply(if writes { reply_lost() } else { overtaken() });
         if let Some(stored) = self.find(&id.sender, id.number) {
             return Verdict::Answer(restore(stored).unwrap_or_else(lost));
@@ -52,7 +60,7 @@ impl ReplyLog {
             Attempt::First => may_be_evicted,
             // A later write may have survived that the read would now see.
             Attempt::Repeat => may_be_evicted && (may_be_overtaken || !writes),
-            Attempt::InDoubt(generation) => may_be_evicted || generation != current,
+            Attempt::InDoubt(generation) => may_be_evicted || !membership.has_reply_log_since(range, generation),
         };
         if may_have_run { Verdict::Answer(lost()) } else { Verdict::Run }
     }

@@ -37,7 +37,7 @@ use keyval_dictionary::Dictionary;
 /// A larger reply is not kept.
 const MAX_REPLY_BYTES: usize = 1 << 20;
 
-/// The limit for the reply of a blocking pop, which has the only copy of its elements. A receipt holds as much.
+/// The limit for the reply of a blocking pop, which has the only copy of its elements.
 const MAX_POP_REPLY_BYTES: usize = 16 << 20;
 
 /// The capacity that the buffer for encoding keeps between replies.

@@ -6,7 +6,8 @@
 //!
 //! # Invariants
 //!
-//! - Nothing here changes the log. All state is that of one epoch, except the kept ranges of a partial copy.
+//! - Nothing here changes the log. All state is that of one epoch, except the kept ranges of a partial
+//!   copy, and an unbroken stream of writes (guard G38).
 //! - A replica acknowledges nothing until its last write has been matched with its predecessor's
 //!   log in this epoch, and since the link last broke (guard G7).
 //! - Acknowledgements only rise, until the copy is replaced. None is ahead of the last write.
@@ -14,9 +15,12 @@
 mod bypass;
 mod receiver;
 
+use std::ops::RangeInclusive;
+
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChainMessage;
 use keyval_messages::ownership::Replica;
-use keyval_types::{Instant, NodeId, Sequence, Stamp, Timing};
+use keyval_types::{Epoch, Instant, NodeId, Sequence, Stamp, Timing};
 
 use self::bypass::Bypass;
 pub(crate) use self::receiver::PendingRewind;
@@ -38,6 +42,9 @@ struct Predecessor {
     peer: Peer,
     /// Whether this replica's last write was matched with the predecessor's log in this epoch, and since the link last broke.
     is_synced: bool,
+    /// Present while this replica has missed none of the predecessor's writes: the consecutive epochs,
+    /// up to the current one, in which that has held.
+    stream: Option<RangeInclusive<Epoch>>,
     /// When this replica last sent `Hello`, which reports its last write, if that is still unanswered.
     hello_sent_at: Option<Instant>,
     /// The last write acknowledged to the predecessor in this epoch.
@@ -59,13 +66,14 @@ pub(crate) enum Reception {
 }
 
 impl Predecessor {
-    /// `before` is the predecessor in the previous epoch, whose copy may be resumed.
+    /// `before` is the predecessor in the previous epoch, whose copy or stream may go on.
     fn new(holder: &Replica, before: Option<Self>) -> Self {
         let peer = (holder.node, holder.incarnation);
         let before = before.filter(|before| before.peer == peer);
         Self {
             peer,
             is_synced: false,
+            stream: before.as_ref().and_then(|before| before.stream.clone()),
             hello_sent_at: None,
             acknowledged: Sequence(0),
             durable: Sequence(0),
@@ -89,6 +97,26 @@ impl Upstream {
         let sound = membership.sound_source(env).filter(|_| !is_whole || self.is_bypassing());
         self.bypass = if sound.is_some() { Bypass::Receiving { declined: 0 } } else { Bypass::None };
         self.predecessor = sound.or(membership.previous()).map(|replica| Predecessor::new(replica, before));
+        let may_continue = is_whole && !self.is_bypassing() && !planted::is(Bug::StreamRestarted);
+        if let Some(predecessor) = &mut self.predecessor {
+            // In a skipped epoch the predecessor may have left the chain, and lost writes that it has sent.
+            let epoch = membership.epoch();
+            let unbroken = predecessor.stream.take().filter(|stream| may_continue && stream.end().next() == epoch);
+            predecessor.stream = unbroken.map(|stream| *stream.start()..=epoch);
+        }
+    }
+
+    /// Whether every write that the predecessor has sent since this epoch has arrived in order, or is on its way.
+    pub fn has_stream_since(&self, epoch: Epoch) -> bool {
+        let stream = self.predecessor.as_ref().and_then(|predecessor| predecessor.stream.as_ref());
+        stream.is_some_and(|stream| stream.contains(&epoch))
+    }
+
+    /// Notes that a frame of the predecessor was dropped or may be lost, so that the next epoch begins with a `Hello`.
+    pub fn break_stream(&mut self) {
+        if let Some(predecessor) = &mut self.predecessor {
+            predecessor.stream = None;
+        }
     }
 
     /// Ignores the predecessor for the rest of the epoch, because its messages belong to a copy that was dropped.
@@ -115,6 +143,7 @@ impl Upstream {
     pub fn send_hello(&mut self, membership: &Membership, applied: Stamp, ctx: &mut impl Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.is_synced = false;
+        predecessor.stream = None;
         predecessor.hello_sent_at = Some(ctx.instant());
         predecessor.transfer.note_hello_sent();
         membership.send(
@@ -137,10 +166,11 @@ impl Upstream {
 
     /// Decides on a `Forward`. `is_next` is whether it begins right after this replica's last write.
     #[inline]
-    pub fn on_forward(&mut self, is_next: bool, is_probe: bool, now: Instant) -> Reception {
+    pub fn on_forward(&mut self, is_next: bool, is_probe: bool, epoch: Epoch, now: Instant) -> Reception {
         let Some(predecessor) = &mut self.predecessor else { return Reception::Ignore };
         if is_next && !predecessor.transfer.blocks_forwards() {
             predecessor.is_synced = true;
+            predecessor.stream.get_or_insert(epoch..=epoch);
             predecessor.hello_sent_at = None;
             predecessor.ack_requested = true;
             return Reception::Apply;
@@ -186,6 +216,7 @@ impl Upstream {
     /// one, even in the same epoch (guard G7).
     pub fn on_copy_reset(&mut self) {
         let Some(predecessor) = &mut self.predecessor else { return };
+        predecessor.stream = None;
         predecessor.acknowledged = Sequence(0);
         predecessor.durable = Sequence(0);
         predecessor.transfer.forget_kept_ranges();
@@ -197,6 +228,7 @@ impl Upstream {
             return false;
         };
         predecessor.transfer.start(streaming);
+        predecessor.stream = None;
         predecessor.is_synced = false;
         true
     }
@@ -206,6 +238,7 @@ impl Upstream {
     pub fn abandon_transfer(&mut self, now: Instant) -> bool {
         let Some(predecessor) = &mut self.predecessor else { return false };
         predecessor.is_synced = false;
+        predecessor.stream = None;
         predecessor.hello_sent_at = Some(now);
         predecessor.transfer.abandon()
     }

@@ -20,7 +20,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::batch::Verdict;
 use keyval_engine::commands::cross_range::{
@@ -43,9 +42,6 @@ use keyval_dictionary::Dictionary;
 
 /// A transaction that has lost its locks this often is no longer restarted at once, and runs out of patience.
 const MAX_RESTARTS: u32 = 100;
-
-/// A transaction goes on trying to reach its heads for this many times `client.park`.
-const PATIENCE_PARKS: u32 = 4;
 
 /// The pause before a transaction is tried again, unless it only lost a lock, in which case it restarts at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -95,6 +91,11 @@ impl Member {
             troubled: Duration::ZERO,
             is_cancelled: false,
         }
+    }
+
+    /// `troubled` includes pauses that have not passed yet, so it may be ahead of the clock.
+    fn is_out_of_patience(&self, links: &Links) -> bool {
+        self.troubled.min(links.now.instant.since(self.arrived)) >= links.park()
     }
 
     /// Whether this is a blocking command: a try for a blocked client, or a direct pop that was diverted.
@@ -267,7 +268,7 @@ impl Transaction {
     /// How an attempt begins (guards T18 and T21). None if there is no memory for its coroutine.
     fn first_phase(&self, id: AttemptId, dictionary: Arc<Dictionary>, links: &mut Links) -> Option<Phase> {
         let may_skip_steps = !self.has_started && self.writes();
-        // A prepare's results may be lost with its reply, and a blocking pop would lose its element (guard G37).
+        // A prepare's results may be lost with its reply, and a blocking pop would lose its element.
         if may_skip_steps
             && !self.has_script
             && !self.members.iter().any(Member::is_pop)
@@ -483,14 +484,10 @@ impl Transaction {
 
     /// Takes a head's verdict, or the router's error, for the commit of the current attempt.
     pub fn on_answer(&mut self, step: CommitStep, answer: Answer, links: &mut Links) {
-        let mut patience = PATIENCE_PARKS * links.park();
-        if matches!(answer, Err(_) | Ok(Verdict::Pending)) && self.members.iter().any(Member::is_pop) {
-            patience = patience.max(POP_PATIENCE);
-        }
         let Some(Attempt { phase: Phase::Committing(commit), .. }) = &mut self.attempt else {
             unreachable!("only a commit gets verdicts");
         };
-        match commit.on_answer(step, answer, patience, links) {
+        match commit.on_answer(step, answer, links.park(), links) {
             CommitProgress::Waiting => {}
             CommitProgress::InDoubt => self.wait(links),
             CommitProgress::Recalling => self.has_waited = true,
@@ -529,7 +526,7 @@ impl Transaction {
             Ok(ParticipantReply::Stale) => self.restart_with_new_table(links),
             Ok(_) => self.restart_at_once(links),
             Err(error) if is_uncertain(&error) => self.restart_later(errors::try_again(), links),
-            Err(error) if is_try_again(&error) => self.restart_later(error, links),
+            Err(error) if is_unavailable(&error) => self.restart_later(error, links),
             Err(error) => self.fail_or_separate(error, links),
         }
     }
@@ -545,12 +542,12 @@ impl Transaction {
         }
     }
 
-    /// Restarts after a pause, or fails with `error` if the transaction has tried for long enough. The time in which an attempt made
-    /// progress or waited for locks does not count.
+    /// Restarts after a pause, or fails with `error` if the transaction has tried for long enough. An attempt may have spent its time
+    /// on progress or on locks, so one alone never uses up the patience.
     fn restart_later(&mut self, error: Reply, links: &mut Links) {
         let lasted = self.attempt.as_ref().map(|attempt| links.now.instant.since(attempt.started)).unwrap_or_default();
-        self.members.iter_mut().for_each(|member| member.troubled += lasted.min(links.park()) + RETRY_PAUSE);
-        if !self.shares_fate(&error) || self.members[0].troubled >= PATIENCE_PARKS * links.park() {
+        self.members.iter_mut().for_each(|member| member.troubled += lasted.min(links.park() / 2) + RETRY_PAUSE);
+        if !self.shares_fate(&error) || self.members[0].is_out_of_patience(links) {
             self.fail_or_separate(error, links);
         } else if self.prepare_restart(links) {
             self.wait(links);
@@ -564,7 +561,7 @@ impl Transaction {
         // The pause doubles, because every attempt leaves requests at a head that may be too busy to drop them.
         let pause = self.stale_for.clamp(MIN_STALE_PAUSE, MAX_STALE_PAUSE);
         self.members.iter_mut().for_each(|member| member.troubled += if has_new_table { RETRY_PAUSE } else { pause });
-        if self.members[0].troubled >= PATIENCE_PARKS * links.park() {
+        if self.members[0].is_out_of_patience(links) {
             return self.fail_or_separate(errors::try_again(), links);
         }
         if has_new_table {

@@ -7,11 +7,12 @@ use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, Sent};
 use super::{Effect, Router};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::MemberState;
 use keyval_messages::request::{BlockingStep, RangeOperation};
 use keyval_types::{Instant, RangeId};
 
-/// How long beyond `client.park` the router waits for the reply to a sent command. The head may hold a command for all of
+/// How long beyond `client.park` the router waits for the reply to a sent command. The head may keep a reply for all of
 /// `client.park`, so only a longer silence points to a broken link or a stopped process.
 pub const GRACE: Duration = Duration::from_secs(1);
 
@@ -24,6 +25,12 @@ const MAX_LATE_RETRY: Duration = Duration::from_secs(30);
 /// How long a queue pauses when its head has no room for more commands that wait for locks.
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a head holds a request before it returns that to the router, which can then withdraw it
+/// or send it elsewhere. Waits that only delay a retry or a fallback last as long.
+pub fn hold_time(park: Duration) -> Duration {
+    park.min(Duration::from_millis(1_500))
+}
+
 impl Router {
     pub(crate) fn set_park(&mut self, park: Duration) {
         self.config.park = park;
@@ -32,8 +39,26 @@ impl Router {
     /// From when a command that would have to wait is refused instead.
     pub(super) fn command_deadline(&self, command: CommandId) -> Instant {
         let batch = &self.batches[&command.batch];
-        let queue = self.queues.get(self.request(command).range(), batch.session).filter(|_| !batch.is_withdrawn);
-        queue.map_or(batch.deadline, |queue| queue.extended_until.max(batch.deadline))
+        let park = self.config.park;
+        let deadline = batch.since + if self.is_patient(command) { park } else { hold_time(park) };
+        let queue = self.queues.get(self.request(command).range(), batch.session);
+        queue.map_or(deadline, |queue| queue.extended_until.max(deadline))
+    }
+
+    /// Whether a command waits for all of `client.park`. A count of keys serves `INFO` and the health
+    /// check, which must answer during an outage. A transaction that lacks a head starts over by
+    /// itself, and frees its keys in the other shards meanwhile.
+    fn is_patient(&self, command: CommandId) -> bool {
+        let request = self.request(command);
+        match request.operation {
+            _ if planted::is(Bug::GivesUpEarly) => false,
+            RangeOperation::KeyCount => false,
+            RangeOperation::Participant(_) | RangeOperation::Batch(..) => {
+                let has_head = self.route(request.range()).is_some_and(|head| !self.is_suspect(head));
+                has_head || self.entry(command).numbering.is_in_doubt()
+            }
+            _ => true,
+        }
     }
 
     /// Holds a command that waits for a live transaction, and gives its whole queue more time. The range gets no backoff, because its
@@ -64,8 +89,9 @@ impl Router {
         [parked, sent, extended].into_iter().flatten().min()
     }
 
+    /// When a message is first checked. Most then get an [extension](Self::extension).
     fn deadline_of(&self, sent: &Sent) -> Instant {
-        sent.at + self.config.park + GRACE
+        sent.at + hold_time(self.config.park) + GRACE
     }
 
     pub(super) fn time_out(&mut self, now: Instant, effects: &mut Vec<Effect>) {
@@ -101,18 +127,19 @@ impl Router {
         }
     }
 
-    /// When to look again at a message that is unanswered after `client.park`, if its reply may still come.
+    /// When to look again at a message that is unanswered, if its reply may still come.
     fn extension(&self, now: Instant, sent: &Sent) -> Option<Instant> {
         let hold = |command: &CommandId| match self.request(*command).operation {
-            RangeOperation::Blocking(_, BlockingStep::Await(hold)) => hold,
-            _ => Duration::ZERO,
+            RangeOperation::Blocking(_, BlockingStep::Await(hold)) => hold.max(self.config.park),
+            RangeOperation::KeyCount => Duration::ZERO,
+            _ => self.config.park,
         };
         let held = match self.dictionary() {
             // A store of this node needs no link, and reports each write within its own timeout.
             Some(dictionary) if sent.raw.is_some() && sent.to == Destination::Here => {
                 self.config.park + 2 * dictionary.settings.timing.failure_timeout
             }
-            _ => sent.slots.iter().flatten().map(hold).min().unwrap_or_default(),
+            _ => sent.slots.iter().flatten().map(hold).max().unwrap_or(self.config.park),
         };
         let held_until = sent.at + held + GRACE;
         (now < held_until)
@@ -123,7 +150,7 @@ impl Router {
     /// Whether a held command may wait beyond its deadline, because it is only queued behind the transfer of a large value, or behind
     /// a diverted command, whose transaction has its own limits.
     pub(super) fn may_stay_parked(&self, now: Instant, command: CommandId) -> bool {
-        if self.is_behind_diverted(command) && !self.batches[&command.batch].is_withdrawn {
+        if self.is_behind_diverted(command) {
             return true;
         }
         let request = self.request(command);
@@ -165,13 +192,15 @@ impl Router {
 
     /// Whether this node or a replica of the range is busy with a large value. A suspected node is not waited for.
     fn is_delayed(&self, now: Instant, range: RangeId, to: Destination) -> bool {
-        let Some(dictionary) = self.dictionary() else { return false };
-        if let Destination::There(node, _) = to
-            && dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect)
-        {
-            return false;
-        }
         let transfers = &self.large_transfers;
-        now < transfers.until(self.config.me) || self.chain(range).is_some_and(|chain| now < transfers.until_in(chain))
+        let is_busy = now < transfers.until(self.config.me)
+            || self.chain(range).is_some_and(|chain| now < transfers.until_in(chain));
+        is_busy && !self.is_suspect(to)
+    }
+
+    fn is_suspect(&self, to: Destination) -> bool {
+        let Some(dictionary) = self.dictionary() else { return true };
+        to.node()
+            .is_some_and(|node| dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect))
     }
 }

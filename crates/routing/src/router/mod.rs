@@ -32,8 +32,7 @@
 //!   docs/internals/protocol.md). A read may be resent unless it could then see a later write.
 //! - A command that is still parked after `client.park` is refused with an error that clients retry.
 //!   A write that may have been applied gets `UNCERTAIN` instead (`refusals`).
-//! - A blocking pop that may have taken an element is tried for 30 s, because giving up loses that element.
-//!   A raw one that has certainly taken none goes back to its session, and never becomes a request.
+//! - A raw blocking pop that has certainly taken no element goes back to its session, and never becomes a request.
 //! - A command that waits for a live transaction does not time out. Each time its head says so, it
 //!   gets `client.park` again.
 //! - A session's raw commands for one shard keep their order, and so do its requests for one range.
@@ -80,7 +79,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use deadlines::GRACE;
+pub use deadlines::{GRACE, hold_time};
 pub(crate) use resending::LostPrepare;
 
 /// The router's configuration.
@@ -161,7 +160,7 @@ pub enum Input {
     /// These nodes are busy transferring large values, so commands that wait for them get more time.
     LargeTransfers(Arc<LargeTransfers>),
     /// The session with this id no longer wants its commands run: those that the router still holds, or that a head returns as not
-    /// applied, are refused.
+    /// applied, are refused. Those in doubt go on.
     Withdraw(u64),
     /// A store has found a leftover record of an unfinished cross-range transaction. Only the `Coordinator` that wraps the router
     /// handles this input.
@@ -322,7 +321,7 @@ impl Router {
             Input::LinkDown(peer) => self.on_link_down(now, peer, effects),
             Input::LinkUp(peer) => self.on_link_up(now, peer, effects),
             Input::LargeTransfers(transfers) => self.large_transfers = transfers,
-            Input::Withdraw(session) => self.on_withdraw(now, session, effects),
+            Input::Withdraw(session) => self.on_withdraw(session, effects),
             Input::Overdue(_) => {}
         }
     }
@@ -383,14 +382,12 @@ impl Router {
             requests.into_iter().map(|request| Entry::new(RangeRequest { session, ..request })).collect();
         resending::choose_numbered(&mut commands);
         let forwards = passes_on || commands.iter().any(|entry| entry.numbering.is_in_doubt());
-        let pop_deadline = retried.as_ref().and_then(|retried| retried.list.pop_deadline());
-        let deadline = (now + self.config.park).max(pop_deadline.unwrap_or_default());
         self.batches.insert(
             batch,
             SubmittedCommands {
                 ticket,
                 session,
-                deadline,
+                since: now,
                 is_withdrawn: false,
                 is_from_client_port: passes_on,
                 forwards,

@@ -1,13 +1,11 @@
 //! Parks (holds) commands that cannot be sent yet, and sends them once their range has a reachable head.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, LinkState};
 use super::{Action, Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
-use crate::coordinator::OWN_SESSION;
 use keyval_dictionary::Adoption;
 use keyval_messages::ownership::MemberState;
 use keyval_messages::response::{Rejection, Response};
@@ -42,9 +40,7 @@ impl Router {
         let session = request.session;
         let bytes = refusals::bytes_of(request);
         let deadline = self.command_deadline(command);
-        let is_withdrawn_pop =
-            session & OWN_SESSION != 0 && self.batches[&command.batch].is_withdrawn && !self.is_pop_in_doubt(command);
-        if deadline <= now && !self.may_stay_parked(now, command) || is_withdrawn_pop {
+        if deadline <= now && !self.may_stay_parked(now, command) || self.is_withdrawn(command) {
             return self.refuse(command, self.refusal(command), effects);
         }
         if self.is_behind_failure(command) {
@@ -87,23 +83,24 @@ impl Router {
         self.refuse(command, error, effects);
     }
 
-    pub(super) fn on_withdraw(&mut self, now: Instant, session: u64, effects: &mut Vec<Effect>) {
-        let parked = self.parked.iter().map(|(_, command)| *command).filter(|command| !self.is_pop_in_doubt(*command));
-        for command in parked.filter(|it| self.batches[&it.batch].session == session).collect::<BTreeSet<_>>() {
-            self.refuse_parked(command, self.refusal(command), effects);
-        }
-        for batch in self.batches.values_mut().filter(|batch| batch.session == session) {
+    pub(super) fn on_withdraw(&mut self, session: u64, effects: &mut Vec<Effect>) {
+        let mut commands = Vec::new();
+        for (number, batch) in self.batches.iter_mut().filter(|(_, batch)| batch.session == session) {
             batch.is_withdrawn = true;
-            if session & OWN_SESSION == 0 {
-                batch.deadline = now;
+            let unanswered = (0..).zip(&batch.commands).filter(|(_, entry)| entry.request.is_some());
+            commands.extend(unanswered.map(|(index, entry)| (entry.check_at, CommandId { batch: *number, index })));
+        }
+        for (check_at, command) in commands {
+            if self.parked.contains(&(check_at, command)) && self.is_withdrawn(command) {
+                self.refuse_parked(command, self.refusal(command), effects);
             }
         }
     }
 
-    /// Whether a command may have taken an element for a blocked client. Giving it up would lose
-    /// that element, so it cannot be withdrawn. A coordinator withdraws no other numbered commands.
-    fn is_pop_in_doubt(&self, command: CommandId) -> bool {
-        self.batches[&command.batch].session & OWN_SESSION != 0 && self.entry(command).numbering.is_in_doubt()
+    /// Whether a command must not be sent again. A write in doubt must, because its reply may have
+    /// the only copy of an element.
+    fn is_withdrawn(&self, command: CommandId) -> bool {
+        self.batches[&command.batch].is_withdrawn && self.uncertain_reply(command).is_none()
     }
 
     fn first_parked(&self, range: RangeId, session: u64) -> Option<CommandId> {

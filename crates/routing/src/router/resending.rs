@@ -9,19 +9,17 @@
 
 use std::collections::BTreeSet;
 
-use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::errors;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;
-use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
+use keyval_messages::request::{BatchKind, BlockingStep, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
-use keyval_types::{Generation, Incarnation, Instant, NodeId, RangeId};
+use keyval_types::{FeatureLevel, Generation, Incarnation, Instant, NodeId, RangeId};
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Entry};
 use super::{Effect, Router};
-use crate::coordinator::OWN_SESSION;
 use keyval_dictionary::Dictionary;
 use keyval_replication::exactly_once::{self, Attempt, WriteId};
 
@@ -100,9 +98,13 @@ pub(super) fn choose_numbered(commands: &mut [Entry]) {
     }
 }
 
-/// Whether a request recovers from a lost reply in its own way: by a commit record, by a receipt, or by running again.
+/// Whether a request recovers from a lost reply in its own way: by a commit record, or by running again.
 fn is_internal(request: &RangeRequest) -> bool {
-    request.operation != RangeOperation::Command
+    request.operation != RangeOperation::Command && !is_attempt(request)
+}
+
+fn is_attempt(request: &RangeRequest) -> bool {
+    matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Attempt(_)))
 }
 
 fn is_prepare(request: &RangeRequest) -> bool {
@@ -116,8 +118,13 @@ impl Router {
         if numbering.has_id() {
             return true;
         }
-        self.dictionary().is_some_and(exactly_once::needs_numbers)
-            && (numbering.is_wanted || is_prepare(self.request(command)))
+        let Some(dictionary) = self.dictionary().filter(|known| exactly_once::needs_numbers(known)) else {
+            return false;
+        };
+        let request = self.request(command);
+        // A head of 0.7.0 ignores the number of an attempt, and would run it twice.
+        let is_understood = !is_attempt(request) || dictionary.feature_level() >= FeatureLevel::NUMBERED_POPS;
+        numbering.is_wanted && is_understood || is_prepare(request)
     }
 
     /// Whether a write in flight may be sent to a new head before the old one replies. A new head would not run a prepare, so
@@ -162,9 +169,6 @@ impl Router {
         let is_first_loss = batch.commands[command.index as usize].numbering.loss.replace(loss.clone()).is_none();
         if is_first_loss && is_prepare {
             self.lost_prepares.push(LostPrepare { ticket: batch.ticket, loss });
-        } else if is_first_loss && batch.session & OWN_SESSION != 0 {
-            // A coordinator's only other numbered commands are its tries for blocked clients.
-            batch.deadline = batch.deadline.max(now + POP_PATIENCE);
         }
         self.park(now, command, ParkReason::Lost, effects);
     }

@@ -46,10 +46,9 @@ impl Destination {
 pub(super) struct SubmittedCommands {
     pub ticket: u64,
     pub session: u64,
-    /// From this instant on, commands of the batch that would have to wait for a head are refused instead, unless their queue has
-    /// been given more time.
-    pub deadline: Instant,
-    /// The session no longer wants the commands run, so they get no more time.
+    /// When the batch was submitted.
+    pub since: Instant,
+    /// The session no longer wants the commands run.
     pub is_withdrawn: bool,
     pub is_from_client_port: bool,
     /// Whether commands for another node's ranges are forwarded, rather than answered with `MOVED`.

@@ -5,14 +5,10 @@
 //! take effect at any time after its place in the sequence.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use keyval_messages::client::Reply;
 
 use super::CallOutcome;
-
-/// The share of `client.park` that passes in true time on the fastest clock, rounded down generously.
-const FAST_CLOCK_SHARE: f64 = 0.9;
 
 /// A command on a key that only one client uses.
 #[derive(Clone, Debug)]
@@ -118,14 +114,6 @@ fn with_late_writes(mut open: Vec<State>, history: &[(OwnedCommand, CallOutcome)
     found.into_iter().collect()
 }
 
-/// Checks that a numbered write that got `UNCERTAIN` after `waited` had run out of time, or had lost its range's reply log.
-pub(crate) fn check_uncertain(waited: Duration, park: Duration, has_new_generation: bool) -> Result<(), String> {
-    if has_new_generation || waited >= park.mul_f64(FAST_CLOCK_SHARE) {
-        return Ok(());
-    }
-    Err(format!("it waited only {waited:?} of {park:?}, and its range kept its generation"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::OwnedCommand::{Append, Del, Get, Incr, Pop, Push, Range, SetNx};
@@ -175,11 +163,5 @@ mod tests {
             check_history(&[(first, number(1)), (second, number(2)), (Pop, text("a")), (Range, rest)]).is_ok()
         };
         assert_eq!([vec![Reply::text("b")], vec![]].map(holds), [true, false]);
-    }
-
-    #[test]
-    fn an_early_uncertain_needs_a_new_generation() {
-        let holds = |(ms, is_new)| check_uncertain(Duration::from_millis(ms), Duration::from_secs(1), is_new).is_ok();
-        assert_eq!([(950, false), (10, true), (800, false)].map(holds), [true, true, false]);
     }
 }

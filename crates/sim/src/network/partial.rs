@@ -10,9 +10,13 @@ use keyval_messages::peer::Lane;
 use keyval_types::NodeId;
 
 use super::{Context, Event, Host, Network, State, TO_CALLEE};
+use crate::clock::Time;
 
 /// A connection counts as flowing once it has had this many keepalives, as in production.
 const FIRST_KEEPALIVES: u32 = 2;
+
+/// A value that stands for one of many megabytes.
+pub(crate) const LARGE_VALUE: &[u8] = b"a very large value";
 
 /// What is wrong with the path from one host to another.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,6 +24,8 @@ pub(super) struct PathFaults {
     pub delay: Duration,
     /// If the path drops large packets: how long a connection that sends one takes to time out.
     pub drops_large: Option<Duration>,
+    /// For how long a frame with [`LARGE_VALUE`] occupies its connection.
+    pub transfer_time: Duration,
 }
 
 impl Network {
@@ -31,6 +37,20 @@ impl Network {
     /// Drops the large packets from one host to another, until the path is healed.
     pub(crate) fn drop_large_packets(&mut self, from: Host, to: Host, timeout: Duration) {
         self.paths.entry((from, to)).or_default().drops_large = Some(timeout);
+    }
+
+    /// Limits the bandwidth from one host to another, until the path is healed.
+    pub(crate) fn slow_down_large_values(&mut self, from: Host, to: Host, transfer_time: Duration) {
+        self.paths.entry((from, to)).or_default().transfer_time = transfer_time;
+    }
+
+    /// Notes that one end of a connection is about to send [`LARGE_VALUE`].
+    pub(crate) fn before_large_value(&mut self, id: u64, way: usize, now: Time) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        if let Some(path) = self.paths.get(&(connection.ends[way].host, connection.ends[1 - way].host)) {
+            let direction = &mut connection.directions[way];
+            direction.last_arrival = direction.last_arrival.max(now) + path.transfer_time;
+        }
     }
 
     /// Whether any path has such a fault.

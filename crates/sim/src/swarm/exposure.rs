@@ -8,6 +8,7 @@ use keyval_types::Database;
 
 use super::Options;
 use super::plan::{Focus, Plan, Race};
+use super::planned::ChangeKind;
 use super::sickness::Sickness;
 
 /// Whether the run of a seed is of the kind that is likely to expose a bug.
@@ -69,7 +70,9 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         HeartbeatsAwaitDisk => has_episode(Sickness::FailoverOnSlowDisks),
         ReturnedIgnored => has_episode(Sickness::ShortStalls),
         CopiesFromSick => has_episode(Sickness::Starved),
-        PopTimesOut => plan.has_job_queue && !starts_spread,
+        GivesUpEarly => plan.is_patient,
+        StreamRestarted => plan.planned_change.is_some_and(|change| change.has_large_write),
+        AppliesAfterSync => plan.planned_change.is_some_and(|change| change.kind == ChangeKind::Flight),
         SearchRepeatsMoved => can_search && plan.has_groups,
     }
 }

@@ -21,6 +21,9 @@ pub(super) const NODES: [usize; 15] = [3, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 7, 8,
 /// The replication factors to draw from. Repeated entries are more likely.
 const COPIES: [u8; 6] = [1, 2, 2, 2, 3, 3];
 
+/// The default of `client.park`.
+const DEFAULT_PARK: Duration = Duration::from_secs(30);
+
 /// Draws a mesh that has not started.
 pub(super) fn draw(seed: u64, plan: &Plan, options: &Options, random: &mut ChaCha8Rng) -> World {
     let (sizes, factors): (&[usize], &[u8]) = match plan.focus {
@@ -58,6 +61,7 @@ pub(super) fn draw(seed: u64, plan: &Plan, options: &Options, random: &mut ChaCh
             workers: *pick(random, &[1, 1, 2]) + extra_workers,
             join,
             found: together && index == 0,
+            park: if plan.is_patient { DEFAULT_PARK } else { NodeSpec::default().park },
             limits: if plan.collections > 0 { with_collections(seed, index, limits) } else { limits },
             ..NodeSpec::default()
         });

@@ -9,6 +9,7 @@
 //! - *Quiet*: the mesh is left alone, and then the replicas and the client histories are checked.
 //!
 //! Many runs begin with an episode in which one node is sick, and the others must keep serving (`sickness`).
+//! Many end with a planned change, which may hold writes only briefly (`planned`).
 //!
 //! Runs are deterministic: [`run_seed`] returns the same digest for the same seed and options.
 
@@ -20,6 +21,7 @@ mod nemesis;
 mod observer;
 mod operators;
 mod plan;
+mod planned;
 mod pressure;
 mod recovery;
 mod regroups;
@@ -230,6 +232,9 @@ fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options
     }
     if world.checkers.violation().is_none() {
         recovery::check_writable(world);
+    }
+    if let Some(change) = plan.planned_change.filter(|_| world.checkers.violation().is_none()) {
+        planned::run_episode(world, nemesis, change);
     }
     let now = world.now();
     world.checkers.finish(now);

@@ -693,15 +693,15 @@ impl Nemesis {
             && logged.all(|voters| is_majority(&voters))
     }
 
-    fn join(&mut self, world: &mut World) -> Option<()> {
+    pub(super) fn join(&mut self, world: &mut World) -> Option<()> {
         if world.places.len() >= MAX_HOSTS {
             return None;
         }
         let asked = self.random.gen_range(0..world.places.len());
         let join = vec![world.places[asked].peer_address(), "n1:16234".into()];
         let role = if self.random.gen_ratio(1, 8) { Role::Witness } else { Role::Drone };
-        let limits = world.places[0].spec.limits;
-        let host = world.add_host(NodeSpec { join, role, limits, ..NodeSpec::default() });
+        let NodeSpec { limits, park, .. } = world.places[0].spec;
+        let host = world.add_host(NodeSpec { join, role, limits, park, ..NodeSpec::default() });
         world.start(host);
         Some(())
     }

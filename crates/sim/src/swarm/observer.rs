@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::service::{Outcomes, ServiceMonitor};
+use keyval_control::service::{LongestWait, Outcomes, ServiceMonitor};
 use keyval_messages::client::Reply;
 use keyval_types::{Instant, RangeId};
 use rand::Rng;
@@ -75,6 +75,8 @@ pub(super) struct Observer {
 struct Writer {
     key: String,
     request: Option<u64>,
+    /// When the request was sent, by the node's clock.
+    sent_at: Instant,
     last_success: Time,
     failures_in_a_row: u32,
     last_outcome: Option<RequestOutcome>,
@@ -86,6 +88,7 @@ impl Observer {
         let writer = |_| Writer {
             key: format!("sick:{}", random.r#gen::<u16>()),
             request: None,
+            sent_at: now,
             last_success: world.now(),
             failures_in_a_row: 0,
             last_outcome: None,
@@ -130,6 +133,7 @@ impl Observer {
             if client.request.is_none() && world.now().since(client.last_success) >= timeout / 2 {
                 let command = ["SET", &client.key, "value"].map(|word| Bytes::copy_from_slice(word.as_bytes()));
                 client.request = Some(world.send_command(self.host, command.into(), Requester::Story, PATIENCE));
+                client.sent_at = world.clock(self.host).instant;
             }
         }
         let now = world.clock(self.host).instant;
@@ -144,6 +148,9 @@ impl Observer {
         let Some(published) = known.cloned() else { return };
         self.next_reads = now + timeout;
         self.monitor.on_outcomes(now, self.totals, &published.dictionary.settings.timing);
+        let since = self.clients.iter().filter(|client| client.request.is_some()).map(|client| client.sent_at).min();
+        let longest = since.map(|since| LongestWait { since, is_mesh_busy: false });
+        self.monitor.on_wait(now, longest, &published.dictionary.settings.timing);
         for request in self.monitor.next_reads(&published.dictionary) {
             let range = request.range();
             self.reads.push((world.send_request(self.host, request, PATIENCE), range));
@@ -169,8 +176,11 @@ impl Observer {
         }
         self.check_false_alarm(world, bounds, &obstacles);
 
-        // A command that only waits has not failed yet, and one failure may be that of a failover.
-        if self.clients.iter().any(|client| client.failures_in_a_row < 2) {
+        // One failure, or a wait as long as two, may be that of a failover.
+        let local_time = world.clock(self.host).instant;
+        let longest_wait = Duration::from_secs(3).max(bounds.timeout * 4);
+        let has_waited = |client: &Writer| client.request.is_some() && local_time.since(client.sent_at) > longest_wait;
+        if self.clients.iter().any(|client| client.failures_in_a_row < 2 && !has_waited(client)) {
             self.last_hopeful = now;
         }
 

@@ -13,6 +13,7 @@ use keyval_types::Database;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use super::planned::{ChangeKind, PlannedChange};
 use super::sickness::Sickness;
 use super::{Fault, Options, pick};
 
@@ -153,6 +154,10 @@ pub(super) struct Plan {
     pub(super) has_sick_nodes: bool,
     /// What is wrong in each of those episodes.
     pub(super) sicknesses: [Sickness; 2],
+    /// Whether `client.park` has its default. Otherwise it is so short that commands often time out.
+    pub(super) is_patient: bool,
+    /// The change at the end of the run.
+    pub(super) planned_change: Option<PlannedChange>,
     /// Whether each replica compresses its values at random.
     pub(super) compresses: bool,
     /// Whether the nodes are short of resident memory at times, so that they empty their backlogs and hold less data.
@@ -172,7 +177,18 @@ impl Plan {
     pub(super) fn draw(seed: u64, options: &Options, forces_pressure: bool) -> Self {
         let mixed = Self::mixed(seed, options, forces_pressure);
         let may_focus = options.harm >= MIN_FAULT_TIME_FOR_WORKLOADS && options.clients > 0 && !forces_pressure;
-        Focus::of(seed).filter(|_| may_focus).map_or(mixed, |focus| mixed.narrowed_to(focus, seed))
+        let plan = Focus::of(seed).filter(|_| may_focus).map_or(mixed, |focus| mixed.narrowed_to(focus, seed));
+        Self { planned_change: plan.planned_change(seed).filter(|_| may_focus), ..plan }
+    }
+
+    /// Writes that wait for memory or for a slow sync take long by themselves, so such runs have no planned change or no flight.
+    fn planned_change(&self, seed: u64) -> Option<PlannedChange> {
+        use ChangeKind::*;
+        let kind = *pick(&mut generator(seed ^ 0x91A7), &[Spread, Join, Drain, Stop, Flight]);
+        let has_room = self.memory == usize::MAX && !self.has_pressure && !self.has_tight_memory;
+        let waits_for_disk = kind == Flight && self.archiving == Archiving::Through;
+        let has_large_write = kind != Flight && one_in(2, seed ^ 0x1A26);
+        (self.is_patient && has_room && !waits_for_disk).then_some(PlannedChange { kind, has_large_write })
     }
 
     fn mixed(seed: u64, options: &Options, forces_pressure: bool) -> Self {
@@ -200,6 +216,8 @@ impl Plan {
             compresses: one_in(2, seed ^ 0x25D),
             has_tight_memory: one_in(3, seed ^ 0x7167),
             sicknesses: sicknesses(seed),
+            is_patient: !one_in(3, seed ^ 0x9A2C),
+            planned_change: None,
             focus: None,
             race: None,
             database,

@@ -204,7 +204,7 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, sickness: Si
 }
 
 /// Gives each running node the queue lengths that `choose` returns for the limits which the seed has drawn for it.
-fn set_queue_limits(places: &mut [HostState], choose: fn(Limits) -> Limits) {
+pub(super) fn set_queue_limits(places: &mut [HostState], choose: fn(Limits) -> Limits) {
     for place in places {
         if let Some(node) = &mut place.node {
             node.set_queue_limits(&choose(place.spec.limits));

@@ -200,7 +200,6 @@ impl World {
     /// Counts a restart of a range (a new generation) as lossless if it was recovered from an archive that has all acknowledged writes.
     fn seamless(&mut self, dictionary: &Dictionary, range: RangeId, known: Option<&Arc<Chain>>, chain: &Chain) {
         let is_next = known.is_some_and(|known| known.generation.next() == chain.generation);
-        self.job_queue.restarts += u64::from(known.is_some_and(|known| known.generation != chain.generation));
         let writes_through = self.places.iter().all(|place| place.spec.limits.archiving == Archiving::Through);
         let is_shared = self.places.iter().all(|place| place.spec.limits.shared);
         // A shared archive is always complete. A local one is complete only if its node was among the last to serve.

@@ -8,10 +8,11 @@ use crate::checker::{Fact, ReplicaView, View};
 use crate::network::{Host, MAX_FRAMES};
 use crate::node::Node;
 use keyval_dictionary::Dictionary;
-use keyval_engine::keyspace::{Keyspace, Ledger};
+use keyval_engine::commands::cross_range::Garbage;
+use keyval_engine::keyspace::{Amount, Keyspace, Ledger};
 use keyval_messages::ownership::{Chain, MeshSettings};
 use keyval_store::store::Progress;
-use keyval_types::{NodeId, Now, RangeId, Term};
+use keyval_types::{FeatureLevel, NodeId, Now, RangeId, Term};
 
 /// Identifies the node that currently acts as commander.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,8 +190,14 @@ impl World {
     pub(crate) fn orphans(&self) -> Option<String> {
         self.places.iter().find_map(|place| {
             let node = place.node.as_ref()?;
+            // The mark of a missing receipt counts as an orphan, but stays while a node may ask for a receipt.
+            let keeps_receipts = self.newest_dictionary()?.feature_level() < FeatureLevel::NUMBERED_POPS;
+            let most_kept = Amount { keys: usize::from(keeps_receipts), bytes: usize::MAX };
+            let has_orphans = |keyspace: &Keyspace| {
+                keyspace.orphan_count() > Garbage::of(keyspace, std::iter::empty()).sweep_receipts(most_kept).len()
+            };
             let (range, keyspace) =
-                node.keyspaces().find(|(range, keyspace)| keyspace.orphan_count() > 0 && serves(node, *range))?;
+                node.keyspaces().find(|(range, keyspace)| has_orphans(keyspace) && serves(node, *range))?;
             Some(format!("{} has {} orphaned elements in range {range}", place.name, keyspace.orphan_count()))
         })
     }

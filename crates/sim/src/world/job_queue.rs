@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use super::requests::response_of;
 use bytes::Bytes;
-use keyval_dispatch::blocking::{BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId};
+use keyval_dispatch::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
 use keyval_dispatch::view::PortKind;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_messages::request::{BlockingStep, RangeOperation};
 use keyval_resp as resp;
 use keyval_store::Machine;
-use keyval_types::{Address, Generation, Instant};
+use keyval_types::{Address, Generation};
 use rand::Rng;
 
+use super::patience::Sending;
 use super::requests::Payload;
 use super::{Event, RequestOutcome, Requester, World};
 use crate::checker::{CallOutcome, Fact, QueueEvent};
@@ -46,14 +46,10 @@ pub struct JobQueue {
     pub produces: bool,
     /// How many elements the consumers have received.
     pub delivered: u64,
-    /// How many received elements were recovered from the head's record of the pop (its receipt), because the reply was lost.
-    pub recalled: u64,
     /// Whether the queue's two lists are in different ranges, so that each pop is a cross-range transaction.
     pub spans: bool,
     /// Whether the lists have keys that groups can move. They span ranges at least some of the time.
     pub(crate) is_groupable: bool,
-    /// How often a range has restarted after losing all its replicas, and with them its reply log.
-    pub(super) restarts: u64,
     consumes: bool,
     consumers: Vec<Consumer>,
     /// The element that is being pushed, and the generation of the queue's ranges (which rises on data loss) when the push was sent.
@@ -78,11 +74,10 @@ struct Connection {
 #[derive(Debug)]
 struct Pop {
     command: BlockingCommand,
-    start: (Instant, Generation),
-    /// `JobQueue::restarts` at the start. None if the pop's node had yet to learn of one.
-    restarts: Option<u64>,
-    /// The id of the request in flight, and whether it is a `Recall`, which asks for the result of a pop whose reply was lost.
-    request: Option<(u64, bool)>,
+    start: Generation,
+    sending: Option<Sending>,
+    /// The id of the request in flight.
+    request: Option<u64>,
     /// The id of the command while the pipeline has it. The state machine starts only afterwards.
     direct: Option<u64>,
 }
@@ -159,18 +154,6 @@ impl World {
         if first == second { first.into() } else { Address::Coordinator(self.database) }
     }
 
-    /// Whether the node on this host knows the newest generations of the queue's ranges.
-    fn knows_queue_generations(&self, host: Host) -> bool {
-        let Some(known) = self.places[host.0].node.as_ref().and_then(|node| node.known()) else { return true };
-        self.job_queue.keys().iter().all(|key| {
-            let range = self.range_known_at(host, key.as_bytes());
-            match (known.dictionary.chains.get(usize::from(range.0)), self.newest_chain(range)) {
-                (Some(known), Some(newest)) => known.generation == newest.generation,
-                _ => true,
-            }
-        })
-    }
-
     pub(super) fn on_producer(&mut self) {
         if !self.job_queue.produces {
             return;
@@ -222,7 +205,6 @@ impl World {
             id: connection.next_command,
             request: RangeRequest::command(range, arguments(&line).into(), true),
             timeout: Duration::from_secs(seconds),
-            park: self.places[connection.host.0].spec.park,
         };
         let is_at_head = range.range().and_then(|it| self.head_known_at(connection.host, it)) == Some(connection.host);
         let is_cluster_client = is_at_head && self.job_queue.keys() == KEYS && index.is_multiple_of(2);
@@ -232,10 +214,12 @@ impl World {
             self.submit(connection.host, payload, Requester::Consumer(index), SESSION_TIMEOUT)
         });
         let command = BlockingCommand::new(config, now);
+        let may_move = self.groups.are_used() || self.job_queue.is_groupable;
+        let ranges = (!may_move).then(|| [a, b].map(|key| self.key_map().range_of(key.as_bytes())).to_vec());
         let pop = Pop {
             command,
-            start: (now, self.queue_generation()),
-            restarts: self.knows_queue_generations(connection.host).then_some(self.job_queue.restarts),
+            start: self.queue_generation(),
+            sending: self.sending(connection.host, ranges).map(Sending::of_pop),
             request: None,
             direct,
         };
@@ -260,9 +244,10 @@ impl World {
         if pop.direct == Some(name) {
             return self.on_direct_outcome(index, outcome);
         }
-        let Some((_, is_recall)) = pop.request.take_if(|(request, _)| *request == name) else { return };
+        if pop.request.take_if(|request| *request == name).is_none() {
+            return;
+        }
         let RequestOutcome::Reply(reply) = outcome else { return self.lose_pop(index) };
-        self.job_queue.recalled += u64::from(is_recall && matches!(reply, Reply::Array(_)));
         self.step_pop(index, Input::Reply(response_of(reply)));
     }
 
@@ -270,8 +255,7 @@ impl World {
         let RequestOutcome::Reply(reply) = outcome else { return self.lose_pop(index) };
         self.pop(index).direct = None;
         if reply != Reply::error(MUST_BLOCK) {
-            let connection = self.job_queue.consumers[index].connection.expect("a pop has a connection");
-            return self.finish_pop(index, Some(reply), self.clock(connection.host).instant);
+            return self.finish_pop(index, Some(reply));
         }
         let input = if self.job_queue.consumes { Input::Timer } else { Input::Interrupt(Interruption::Close) };
         self.step_pop(index, input);
@@ -298,10 +282,9 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Send { request, .. } => {
-                    let is_recall = matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Recall(_)));
                     let name =
                         self.submit(host, Payload::InSession(request), Requester::Consumer(index), SESSION_TIMEOUT);
-                    self.pop(index).request = Some((name, is_recall));
+                    self.pop(index).request = Some(name);
                 }
                 Effect::Notify(request) => {
                     _ = self.submit(host, Payload::InSession(request), Requester::Consumer(index), SESSION_TIMEOUT)
@@ -309,15 +292,17 @@ impl World {
                 Effect::Withdraw => {
                     self.later(Duration::ZERO, Event::Withdraw(host, connection.process, next_command.client))
                 }
-                Effect::Finish(reply) => self.finish_pop(index, reply, now.instant),
+                Effect::Finish(reply) => self.finish_pop(index, reply),
             }
         }
     }
 
-    fn finish_pop(&mut self, index: usize, reply: Option<Reply>, now: Instant) {
-        let Pop { start: (began_at, start), restarts, .. } = *self.pop(index);
-        self.job_queue.consumers[index].pop = None;
+    fn finish_pop(&mut self, index: usize, reply: Option<Reply>) {
+        let Pop { start, sending, .. } = self.job_queue.consumers[index].pop.take().expect("a pop is running");
         self.think(index);
+        if let Some(reply) = &reply {
+            self.check_patience(sending.as_ref(), "a pop", &RequestOutcome::Reply(reply.clone()));
+        }
         match reply {
             Some(Reply::Array(items)) => {
                 let [_, Reply::Bulk(element)] = &items[..] else { panic!("a pop returned {items:?}") };
@@ -325,26 +310,11 @@ impl World {
                 self.job_queue.delivered += 1;
                 self.report_queue_event(|end| QueueEvent::Popped(element, start, end));
             }
-            // On every route a pop asks for its lost result until `RECALL_WINDOW` ends, unless its range has a new generation,
-            // or its node is declared dead, whose replies the heads forget (guard G29).
-            Some(Reply::Error(text)) if text.starts_with("UNCERTAIN") => {
-                let has_same_generation = restarts == Some(self.job_queue.restarts);
-                if now < began_at + RECALL_WINDOW && has_same_generation && !self.is_on_dead_node(index) {
-                    let what = format!("a pop was given up after {:?}: {text}", now.since(began_at));
-                    self.checkers.violate(self.queue.now(), "patient_pops", what);
-                }
-                self.report_queue_event(QueueEvent::Unknown);
-            }
+            Some(Reply::Error(text)) if text.starts_with("UNCERTAIN") => self.report_queue_event(QueueEvent::Unknown),
             Some(Reply::Error(text)) if NOT_APPLIED.iter().any(|code| text.starts_with(code)) => {}
             Some(Reply::NullArray) | None => {}
             Some(other) => self.checkers.violate(self.queue.now(), "pops", format!("a pop returned {other:?}")),
         }
-    }
-
-    fn is_on_dead_node(&self, index: usize) -> bool {
-        let host = self.job_queue.consumers[index].connection.map(|connection| connection.host);
-        let me = host.and_then(|host| self.places[host.0].node.as_ref()).map(|node| node.me());
-        me.zip(self.newest_dictionary()).is_some_and(|((id, incarnation), newest)| newest.is_dead(id, incarnation))
     }
 
     /// Abandons a consumer's pop because its node has stopped, and reports it as unknown if it may have taken an element.
@@ -389,22 +359,25 @@ mod tests {
         let range = world.queue_address().range().expect("the lists share a range");
         let chain = world.newest_chain(range).expect("a chain").clone();
         let [head, tail] = [0, 1].map(|place| world.host(&world.name(chain.holders[place].node)).expect("a host"));
-        let receipts = |world: &World| {
+        let length = |world: &World| {
             let store = world.places[tail.0].node.as_ref().expect("it runs").store_of(range);
-            store.keyspace(range).expect("a replica").receipt_count()
+            store.keyspace(range).expect("a replica").len()
         };
         world.start_job_queue(1);
-        // Wait for a pop that is replicated but not acknowledged yet, which shows as a new record of its result (a receipt) at
-        // the tail.
+        // Wait for an attempt that has emptied a list at the tail, and is not acknowledged yet.
         loop {
-            let before = receipts(&world);
-            assert!(world.until_event(Duration::from_secs(600), |world| receipts(world) > before));
-            if world.job_queue.consumers[0].connection.is_some_and(|connection| connection.host != head) {
+            assert!(world.until_event(Duration::from_secs(600), |world| length(world) > 0));
+            assert!(world.until_event(Duration::from_secs(600), |world| length(world) == 0));
+            let Consumer { connection, pop, .. } = &world.job_queue.consumers[0];
+            if connection.is_some_and(|it| it.host != head) && pop.as_ref().is_some_and(|pop| pop.command.is_in_doubt())
+            {
                 break;
             }
         }
+        world.job_queue.produces = false;
+        let delivered = world.job_queue.delivered;
         world.kill(head, false);
-        world.advance(Duration::from_secs(5));
-        assert_eq!((world.job_queue.recalled, world.checkers.violation()), (1, None));
+        assert!(world.until_event(Duration::from_secs(5), |world| !world.job_queue.is_popping()));
+        assert_eq!((world.job_queue.delivered, world.checkers.violation()), (delivered + 1, None));
     }
 }

@@ -17,6 +17,7 @@ mod inspect;
 mod job_queue;
 mod loads;
 mod partial;
+mod patience;
 mod peers;
 mod pipelines;
 mod pressure;
@@ -27,7 +28,6 @@ mod search;
 mod shards;
 mod slow_disks;
 mod tellers;
-mod uncertainty;
 mod watch;
 mod watch_requests;
 

@@ -11,7 +11,7 @@ use keyval_wire::envelope;
 
 use super::requests::Payload;
 use super::{Requester, World};
-use crate::network::Host;
+use crate::network::{Host, LARGE_VALUE};
 
 /// The largest frame that passes a path which drops large packets.
 const MAX_SMALL_BYTES: usize = 1_400;
@@ -61,6 +61,9 @@ impl World {
         let Some(id) = connection.filter(|_| self.network.has_path_faults()) else { return };
         let mut bytes = BytesMut::new();
         envelope::push(message, &mut bytes).expect("no message is longer than its lane allows");
+        if bytes.windows(LARGE_VALUE.len()).any(|window| window == LARGE_VALUE) {
+            self.network.before_large_value(id, way, self.queue.now());
+        }
         if bytes.len() > MAX_SMALL_BYTES {
             self.on_network_change(|network, context| network.before_large_frame(id, way, context));
         }

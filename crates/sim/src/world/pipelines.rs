@@ -10,8 +10,8 @@ use keyval_types::{Eviction, RangeId};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
+use super::patience::Sending;
 use super::requests::Payload;
-use super::uncertainty::Numbering;
 use super::{Event, RequestOutcome, Requester, World};
 use crate::client::pipelines::{
     Cleanup, CrossedReads, Exchange, Jobs, OwnedKeys, Pipeline, Round, Route, has_code, is_success,
@@ -62,7 +62,7 @@ struct Sent {
     start: Time,
     outcomes: Vec<Option<RequestOutcome>>,
     /// None if the node does not number its writes, so that any loss gives `UNCERTAIN`.
-    numbering: Option<Numbering>,
+    sending: Option<Sending>,
 }
 
 impl World {
@@ -183,10 +183,10 @@ impl World {
         };
         let at = at.unwrap_or(home);
         let running = &self.pipelines.rounds[&round];
-        let numbering = self.numbering(at, (!running.may_move).then(|| running.ranges.clone()));
+        let sending = self.sending(at, (!running.may_move).then(|| running.ranges.clone()));
         let (id, start) = (self.submit(at, payload, Requester::Nobody, TIMEOUT), self.now());
         let outcomes = vec![None; pipeline.commands.len()];
-        self.pipelines.sent.insert(id, Sent { round, pipeline, start, outcomes, numbering });
+        self.pipelines.sent.insert(id, Sent { round, pipeline, start, outcomes, sending });
     }
 
     /// Sends a scenario's pipeline to a host's client port, in the default ordering. Returns the first of its consecutive ids.
@@ -200,7 +200,7 @@ impl World {
         for position in positions.iter().copied() {
             sent.outcomes[position] = Some(outcome.clone());
             self.count(outcome_name(outcome));
-            self.check_cause(sent.numbering.as_ref(), &sent.pipeline.commands[position].to_string(), outcome);
+            self.check_patience(sent.sending.as_ref(), &sent.pipeline.commands[position].to_string(), outcome);
         }
         if sent.outcomes.iter().any(Option::is_none) {
             self.pipelines.sent.insert(id, sent);

@@ -7,6 +7,7 @@ use keyval_messages::response::Response;
 use keyval_replication::rejections;
 use rand::Rng;
 
+use super::patience::Sending;
 use super::{Event, World};
 use crate::checker::Fact;
 use crate::client::{Client, HistoryEntry, Workload, chance};
@@ -82,6 +83,8 @@ pub(super) struct PendingRequest {
     process: u64,
     payload: Payload,
     commands: Vec<PendingCommand>,
+    /// Present for a client's commands.
+    sending: Option<Sending>,
 }
 
 /// One command of a pending request.
@@ -131,7 +134,9 @@ impl World {
         let ids: Vec<u64> = (0..count).map(|_| self.next_id()).collect();
         let (id, process) = (ids[0], self.places[host.0].process);
         let commands = ids.into_iter().map(|_| PendingCommand::default()).collect();
-        self.requests.insert(id, PendingRequest { requester, host, process, payload, commands });
+        let is_of_client = matches!(payload, Payload::Commands(..) | Payload::Pipeline(..) | Payload::InDatabase(..));
+        let sending = is_of_client.then(|| self.sending(host, None)).flatten();
+        self.requests.insert(id, PendingRequest { requester, host, process, payload, commands, sending });
         let latency = self.client_latency();
         match self.places[host.0].node {
             Some(_) => self.later(latency, Event::Submitted(host, process, id)),
@@ -232,12 +237,14 @@ impl World {
         // A broken connection or a timeout ends all commands of the pipeline.
         let all = matches!(outcome, RequestOutcome::Lost | RequestOutcome::Nothing);
         let (first, requester) = (*first, pending.requester);
+        let sending = pending.sending.clone();
         let places = if all { 0..pending.commands.len() } else { (id - first) as usize..(id - first) as usize + 1 };
         let news: Vec<usize> =
             places.filter(|position| !std::mem::replace(&mut pending.commands[*position].is_settled, true)).collect();
         if pending.commands.iter().all(|command| command.is_settled) {
             self.requests.remove(&first);
         }
+        self.check_patience(sending.as_ref(), "a command", &outcome);
         match requester {
             Requester::Story => {
                 let told = (self.queue.now(), outcome);

@@ -17,9 +17,9 @@ use keyval_types::Address;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
+use super::patience::Sending;
 use super::requests::Payload;
 use super::rounds::Assignment;
-use super::uncertainty::Numbering;
 use super::{Event, RequestOutcome, Requester, World};
 use crate::checker::{Fact, ListOutcome};
 use crate::client::is_refusal;
@@ -128,7 +128,7 @@ pub struct Teller {
     continuation: Option<Continuation>,
     pipeline: Option<PipelineReplies>,
     /// That of the request in flight.
-    numbering: Option<Numbering>,
+    sending: Option<Sending>,
 }
 
 /// Collects the replies to a pipeline of transactions.
@@ -183,7 +183,7 @@ impl World {
             transaction,
             continuation: None,
             pipeline: None,
-            numbering: None,
+            sending: None,
         });
     }
 
@@ -192,7 +192,7 @@ impl World {
         if self.tellers[index].task.is_none() && self.tellers[index].works {
             self.start_task(index);
         }
-        self.tellers[index].numbering = self.numbering(self.tellers[index].at, None);
+        self.tellers[index].sending = self.sending(self.tellers[index].at, None);
         let teller = &mut self.tellers[index];
         let arguments = split(match &mut teller.task {
             None => return,
@@ -290,8 +290,8 @@ impl World {
 
     /// Handles the outcome of the commands at these positions of a transfer client's request.
     pub(super) fn on_teller_outcome(&mut self, index: usize, positions: &[usize], outcome: &RequestOutcome) {
-        let numbering = self.tellers[index].numbering.clone();
-        self.check_cause(numbering.as_ref(), "a transaction", outcome);
+        let sending = self.tellers[index].sending.clone();
+        self.check_patience(sending.as_ref(), "a transaction", outcome);
         let teller = &mut self.tellers[index];
         let mut reply =
             if let RequestOutcome::Reply(reply) = outcome { reply.clone() } else { Reply::error("UNCERTAIN no reply") };

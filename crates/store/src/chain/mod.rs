@@ -34,7 +34,6 @@ pub(super) use execution::disk_faults::damage_text;
 pub(crate) use execution::{Allowance, Limit, Memory, Policies, Pool, Pressure, Quota, ScriptState, Usage};
 pub use execution::{FULL_LEVEL, RemovedKeys, ScriptJob};
 pub(super) use execution::{Invocation, Operation, PendingRequest, ReplyTo, Status};
-pub use keyval_engine::commands::blocking::RECEIPT_LIFETIME;
 pub use keyval_engine::commands::scripting::kill_request;
 pub(super) use keyval_replication::Dataset;
 pub use keyval_replication::{Archiving, Limits, Progress, ReplicaSnapshot, TransferCounters, position_in};

@@ -37,7 +37,7 @@ pub struct Config {
     pub worker: usize,
     /// The number of workers. This store has the shards whose id is `worker` modulo `workers`.
     pub workers: usize,
-    /// How long a command may wait in a queue before it is refused as not applied (`client.park`).
+    /// How long a reply may wait for its writes to replicate (`client.park`).
     pub park: Duration,
 }
 

@@ -285,11 +285,11 @@ impl Store {
 
     /// Sends the results, tells the waiters of long jobs to ask again before their routers give up, and drops the jobs that no one asks for.
     fn answer_jobs(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let park = self.shared.park;
+        let hold = self.shared.hold_time();
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         let mut goes_on = |job: &mut Job| {
             let Some(waiter) = job.waiter else {
-                return !job.is_cancelled && now.instant < job.asked_at + ctx.shared.write_timeout() + 2 * park;
+                return !job.is_cancelled && now.instant < job.asked_at + 4 * hold;
             };
             if !job.is_at_head(&self.replicas) {
                 send_back(waiter, &mut ctx);
@@ -297,7 +297,7 @@ impl Store {
             }
             let result = job.take_result();
             let is_running = result.is_none();
-            if is_running && now.instant < waiter.since + park / 4 {
+            if is_running && now.instant < waiter.since + hold / 4 {
                 return true;
             }
             let reply = result.unwrap_or_else(|| ShardReply::Running.encode(Vec::new()));

@@ -43,7 +43,7 @@ const MAX_RESTARTS_PER_RANGE: usize = 5;
 const PAUSE_CONFIRM_TIMEOUT: Duration = Duration::from_millis(800);
 /// The time between two checks whether the node has learned of the pause.
 const PAUSE_POLL: Duration = Duration::from_millis(2);
-/// The pause expires after this many milliseconds, before a node would reject a waiting write (`client.park`).
+/// The pause expires after this many milliseconds, so that a tool that dies holds up no write for longer.
 const PAUSE_MS: &str = "1000";
 /// How long a range may go without replying, for example because it has no head.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(60);

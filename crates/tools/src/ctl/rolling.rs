@@ -20,7 +20,7 @@ fn advice(code: &str, is_grave: bool) -> Option<Advice> {
             Advice::Wait
         }
         "node-suspect" | "node-ailing" | "node-joining" | "node-draining" | "node-stopping" => Advice::Wait,
-        "link-broken" | "link-unusable" | "not-serving" | "commands-failing" => Advice::Wait,
+        "link-broken" | "link-unusable" | "not-serving" | "commands-failing" | "writes-waiting" => Advice::Wait,
         "ranges-unserved" | "too-few-copies" | "few-copies" | "settings-changing" => Advice::Wait,
         "ranges-moving" | "ranges-loading" | "ranges-indexing" | "ranges-leaving" | "address-shared" => Advice::Wait,
         // The node would not start again, or its peers would not accept its new connections.

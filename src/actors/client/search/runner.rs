@@ -27,9 +27,6 @@ use crate::actors::state::cursors::PreparedQuery;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const MOVE_PAUSE: Duration = Duration::from_millis(500);
 
-/// A search fails once it has made no progress for this many times `client.park`, like a cross-range transaction.
-const PATIENCE_PARKS: u32 = 4;
-
 /// A search waits this long for a move that has too many of its keys left.
 const MOVE_PATIENCE: Duration = Duration::from_secs(60);
 
@@ -164,9 +161,7 @@ impl<'a> Runner<'a> {
                             continue;
                         }
                         Round::Failed(error) => break error,
-                        Round::Stalled(error)
-                            if node.now().instant.since(advanced) >= PATIENCE_PARKS * node.settings.park() =>
-                        {
+                        Round::Stalled(error) if node.now().instant.since(advanced) >= node.settings.park() => {
                             break error;
                         }
                         Round::Stalled(_) => RETRY_PAUSE,

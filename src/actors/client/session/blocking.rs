@@ -8,7 +8,7 @@ use keyval_dispatch::precedence;
 use keyval_dispatch::{Flags, Plan, Spec, errors, keys};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
-use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
+use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_store::{Machine, router};
 use keyval_types::Instant;
@@ -22,8 +22,6 @@ use super::scripting::Suspension;
 use crate::actors::client::router::{Router, SubmitBlocking};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::client_waits::{Wait, key_hash};
-use crate::actors::store::actor::StoreRequests;
-use crate::actors::store::waiting::Requester;
 
 /// A session's state for blocking commands.
 #[derive(Default)]
@@ -31,8 +29,6 @@ pub(super) struct Blocking {
     command: Option<Box<BlockingCommand>>,
     timer: Option<(Instant, SpawnHandle)>,
     next_attempt: u64,
-    /// The store has declined an attempt, so the next goes to the router.
-    is_declined: bool,
     /// What the latest command waits for, if it blocks.
     wait: Option<Wait>,
     /// The router of the running command, if the session has moved to another worker since that began.
@@ -111,7 +107,7 @@ impl Blocking {
         let incarnation = core.node.me.incarnation;
         let first_attempt = self.next_attempt;
         let id = WaiterId { incarnation, client: core.client.id, first_attempt };
-        let config = Config { id, request, timeout, park: core.node.settings.park() };
+        let config = Config { id, request, timeout };
         self.command = Some(Box::new(BlockingCommand::new(config, core.node.now().instant)));
         core.suspension = Suspension::Waiting;
         self.step(core, listening, Input::Timer, context);
@@ -165,19 +161,6 @@ impl Blocking {
         }
     }
 
-    pub(super) fn on_declined(
-        &mut self,
-        core: &mut Core,
-        listening: &mut Listening,
-        id: WaiterId,
-        context: &mut Context,
-    ) {
-        if self.command.as_ref().is_some_and(|command| command.id() == id) {
-            self.is_declined = true;
-            self.step(core, listening, Input::Declined, context);
-        }
-    }
-
     pub(super) fn on_unblock(
         &mut self,
         core: &mut Core,
@@ -212,27 +195,10 @@ impl Blocking {
         self.arm_timer(core, context);
     }
 
-    /// Whether a request is an attempt that this worker's store can probably answer without waiting for a head.
-    fn tries_directly(&mut self, core: &mut Core, request: &RangeRequest) -> bool {
-        let is_attempt = matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Attempt(_)));
-        let is_declined = std::mem::take(&mut self.is_declined);
-        if !is_attempt || is_declined || request.is_spanning() {
-            return false;
-        }
-        let store = core.worker.store();
-        let is_paused = store.dictionary().is_some_and(|dictionary| dictionary.paused.is_some());
-        !is_paused && store.may_reply(request.range(), core.node.now())
-    }
-
     fn perform(&mut self, core: &mut Core, listening: &mut Listening, id: WaiterId, effect: Effect) {
-        let is_direct = matches!(&effect, Effect::Send { request, .. } if self.tries_directly(core, request));
         let router = self.earlier_router.as_ref().unwrap_or(&core.router);
         // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `Leave` of its previous command.
         match effect {
-            Effect::Send { request, .. } if is_direct => {
-                let requester = Requester::BlockedClient { client: core.client.clone(), id };
-                core.worker.execute_batch(StoreRequests { requester, requests: vec![request], places: None });
-            }
             Effect::Send { request, may_redirect } => {
                 let forwards = core.connection.forwards() || !may_redirect;
                 deliver(router, SubmitBlocking { request, forwards, reply_to: Some((core.client.clone(), id)) });

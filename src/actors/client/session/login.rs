@@ -18,6 +18,7 @@ use keyval_engine::commands::{Args, Call, arg_list, visibility};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::Topic;
 use keyval_messages::response::code_of;
+use keyval_store::router::hold_time;
 use keyval_types::{Database, Instant};
 
 use super::Core;
@@ -176,13 +177,13 @@ impl Login {
     /// Until when a command waits for the node to learn the users. None if it does not wait.
     fn joining_deadline(&mut self, core: &mut Core) -> Option<Instant> {
         let now = core.node.now().instant;
-        let park = core.node.settings.park();
+        let hold = hold_time(core.node.settings.park());
         let deadline = match self.waited_until {
             // A restarted node waits only briefly after its start. Then it uses the users from its disk, as there may be no commander.
-            _ if self.knowledge == Knowledge::Stored => core.node.started + park,
+            _ if self.knowledge == Knowledge::Stored => core.node.started + hold,
             // Reuse a deadline that has only just passed, so that the commands of a pipeline do not each wait in turn.
-            Some(deadline) if now < deadline + park / 10 => deadline,
-            _ => *self.waited_until.insert(now + park),
+            Some(deadline) if now < deadline + hold / 10 => deadline,
+            _ => *self.waited_until.insert(now + hold),
         };
         (now < deadline && !core.has_caught_up).then_some(deadline)
     }
@@ -322,7 +323,7 @@ impl Session {
         self.login.failures = self.login.failures.saturating_add(1);
         let retry = async move {
             sleep(delay).await; // deliberate delay: it slows guessing down
-            await_users(&node, now + node.settings.park()).await;
+            await_users(&node, now + hold_time(node.settings.park())).await;
             Resume::CaughtUp(arguments)
         };
         self.core.suspend(retry, context);

@@ -7,6 +7,7 @@
 //! commands wait in the socket's buffer, so a client that sends faster than the mesh answers is slowed down rather than refused.
 //! Replies are written as soon as they are known. A client that does not read them is disconnected by a limit on their bytes, and
 //! until then its input is buffered (`input::read_ahead`). The commands of a client that has gone still run (`departure`).
+//! A node that leaves or is cut off closes its connections (`dismissal`).
 //! Between two batches a session can move to another worker (`migration`).
 //!
 //! Each job with state has a type: `Input`, `Output`, `Login`, `Transaction`, `Listening`, `Blocking`, `MessageOrder`, `OtherClients`
@@ -21,6 +22,7 @@ mod core;
 mod coverage;
 mod departure;
 mod discovery;
+mod dismissal;
 mod dispatch;
 mod draining;
 mod exec_tail;
@@ -55,7 +57,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use actix::{ActorContext, Addr, AsyncContext, Message};
+use actix::{ActorContext, Addr, Message};
 use keyval_dispatch::transaction::Transaction;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_pipeline::MAX_UNREAD_BYTES;
@@ -68,7 +70,7 @@ use crate::actors::state::client_memory::STEP;
 use crate::actors::state::client_meter::Buffers;
 use crate::actors::state::client_signals::{Signal, Signalled};
 use crate::actors::state::clients::Client;
-use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
+use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
 use crate::io::streams::{Reader, Stream};
 
@@ -76,6 +78,8 @@ use self::core::Core;
 pub use actor::SessionActor;
 use actor::{Context, Handles};
 use blocking::Blocking;
+use dismissal::Dismissal;
+pub use dismissal::{CutOff, CutOffSince};
 use input::Input;
 use login::Login;
 use message_order::MessageOrder;
@@ -106,11 +110,6 @@ const OVER_LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Overdue;
-
-/// The node is shutting down: send the known replies and close.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct CloseForShutdown;
 
 /// The reply to a command that another actor executes.
 #[derive(Debug, Message)]
@@ -151,6 +150,7 @@ pub struct Session {
     queries: QueryControl,
     other_clients: OtherClients,
     notices: Notices,
+    dismissal: Dismissal,
     reply_cache: Rc<RefCell<ReplyCache>>,
     session_loop: Rc<SessionLoop>,
     /// Wakes the actor. Present once that has run.
@@ -210,6 +210,7 @@ impl Session {
             queries: QueryControl::default(),
             other_clients: OtherClients::default(),
             notices: state.notices,
+            dismissal: Dismissal::default(),
             reply_cache,
             session_loop,
             task: None,
@@ -238,6 +239,7 @@ impl Session {
         self.blocking.interrupt_if_closing(&mut self.core, &mut self.listening, context);
         // Encode only as much as the socket takes. An unencoded reply shares its values with the keyspace, and needs no extra memory.
         for round in 0.. {
+            self.dismissal.hide_refusals(&mut self.core);
             self.core.statistics.record_replies(&self.core.pipeline.batch);
             self.notices.write(&mut self.core);
             let more = self.core.pipeline.batch.write(&mut self.core.output.buffer, MAX_UNREAD_BYTES, |text| {
@@ -260,6 +262,7 @@ impl Session {
         }
         self.core.set_timeout(self.progress_timeout());
         self.report_memory(context);
+        self.dismissal.note_progress(&self.core);
         if self.core.closing && self.core.is_answered() && self.core.output.buffer.is_empty() {
             self.core.close_gracefully(context);
         }
@@ -422,24 +425,8 @@ impl Handles<Signalled> for Session {
                 Signal::BlockingAnswer(id, reply) => {
                     self.blocking.on_answer(&mut self.core, &mut self.listening, id, reply, context)
                 }
-                Signal::BlockingDeclined(id) => {
-                    self.blocking.on_declined(&mut self.core, &mut self.listening, id, context)
-                }
                 Signal::Notice(notice) => self.notices.add(&mut self.core, notice),
             }
         }
-    }
-}
-
-impl Handles<CloseForShutdown> for Session {
-    fn handle(&mut self, _: CloseForShutdown, context: &mut Context) {
-        self.core.closing = true;
-        self.settle(context);
-        // Give the commands in flight most of the drain time to finish, then fail those that are still unanswered.
-        context.run_later(CLIENT_DRAIN_TIME * 4 / 5, |actor, context| {
-            let mut session = actor.0.borrow_mut();
-            session.core.pipeline.fail_unanswered();
-            session.settle(context);
-        });
     }
 }

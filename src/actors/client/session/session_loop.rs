@@ -17,11 +17,12 @@ use std::task::{Poll, Waker};
 
 use keyval_store::direct::Lookahead;
 use keyval_store::store::{Input, PREFETCH_GROUP};
+use keyval_types::Instant;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
-use super::Session;
 use super::statistics::count_unclaimed;
+use super::{CutOffSince, Session};
 use crate::actors::store::waiting::SessionInput;
 use crate::actors::store::worker::Worker;
 
@@ -73,6 +74,22 @@ impl SessionLoop {
 
     pub(super) fn remove(&self, client: u64) {
         self.sessions.borrow_mut().remove(&client);
+    }
+
+    /// Checks all sessions for waits. Returns since when the longest wait of a write has lasted, and
+    /// the clients that should leave a node that is cut off.
+    pub fn check_waits(&self, now: Instant, cut_off: Option<CutOffSince>) -> (Option<Instant>, Vec<u64>) {
+        let mut oldest = None;
+        let mut stranded = Vec::new();
+        for shared in self.sessions.borrow().values().filter_map(Weak::upgrade) {
+            let mut session = shared.borrow_mut();
+            oldest = oldest.into_iter().chain(session.check_wait(now)).min();
+            if cut_off.is_some_and(|cut_off| session.is_stranded(now, cut_off)) {
+                stranded.push(session.core.client.id);
+            }
+        }
+        stranded.sort_unstable();
+        (oldest, stranded)
     }
 
     /// Has the loop start a client's input, after the other clients have been read.

@@ -68,6 +68,7 @@ impl Core {
             }
         }
         let forwards = self.connection.passes_on(&self.node, || requests.iter().any(|request| request.write));
+        self.worker.routed.add(requests.len(), 0);
         let submit = Submit {
             session: self.address.clone(),
             client: self.client.id,

@@ -4,10 +4,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use actix_rt::time::sleep;
 use keyval_dictionary::Dictionary;
 use keyval_messages::peer::PeerRefusal;
 use keyval_settings::OnTerm;
 use keyval_types::{FeatureLevel, Instant, Version};
+use tokio::sync::watch;
 
 use super::Node;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
@@ -15,13 +17,17 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{Close, Shutdown};
 
-/// How long clients have to read their last replies after the client ports close.
-pub const CLIENT_DRAIN_TIME: Duration = Duration::from_millis(300);
+/// How long clients have to read their last replies.
+const CLIENT_DRAIN_TIME: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(super) struct Lifecycle {
     /// The client ports are closed for good.
     closing: AtomicBool,
+    /// The sessions with unanswered commands have its receivers while the node closes. True makes them give up.
+    exit_holds: watch::Sender<bool>,
+    /// The ports are closed, and no client waits for a reply any more.
+    settled: AtomicBool,
     /// The process has received a stop signal or `SHUTDOWN`.
     stopping: AtomicBool,
     /// This node has asked to leave the roster.
@@ -39,10 +45,28 @@ pub(super) struct Lifecycle {
 }
 
 impl Node {
-    /// Stops accepting clients, and closes the sessions after their pending replies.
-    pub fn close_client_ports(&self) {
-        self.lifecycle.closing.store(true, Ordering::SeqCst);
-        self.gateways().iter().for_each(|gateway| deliver(&gateway.close, Close));
+    /// Stops accepting clients and commands, and waits until the commands that have started are
+    /// answered. Those that are left when `give_up` ends are failed. May be called again.
+    pub async fn close_client_ports(&self, give_up: impl Future<Output = ()>) {
+        let Lifecycle { closing, exit_holds, settled, .. } = &self.lifecycle;
+        if !closing.swap(true, Ordering::SeqCst) {
+            self.gateways().iter().for_each(|gateway| deliver(&gateway.close, Close(exit_holds.subscribe())));
+        }
+        if settled.load(Ordering::SeqCst) {
+            return;
+        }
+        tokio::select! {
+            biased;
+            () = exit_holds.closed() => {}
+            () = give_up => { exit_holds.send_replace(true); }
+        }
+        sleep(CLIENT_DRAIN_TIME).await; // deliberate delay: the grace period for replies
+        settled.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether this node is draining, and a client may still send a command or wait for a reply.
+    pub fn holds_back_removal(&self) -> bool {
+        self.was_draining() && !self.lifecycle.settled.load(Ordering::SeqCst)
     }
 
     pub fn is_closing(&self) -> bool {

@@ -67,7 +67,6 @@ use crate::actors::state::users::NodeUsers;
 pub use calls::CallError;
 use calls::Calls;
 use events::MeshCounters;
-pub use exit::CLIENT_DRAIN_TIME;
 use exit::Lifecycle;
 use mesh::MeshView;
 use peer_keys::PeerKeys;

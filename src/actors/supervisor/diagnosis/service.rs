@@ -1,11 +1,11 @@
 //! Drives the `ServiceMonitor`: sends its reads through a router, and tells it how the clients'
-//! commands end.
+//! commands end, and how long their writes wait.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use actix_rt::time::{Instant, sleep_until};
-use keyval_control::service::{Outcomes, ServiceMonitor};
+use keyval_control::service::{LongestWait, Outcomes, ServiceMonitor};
 use keyval_dispatch::statistics::{CommandId, CommandStats};
 use keyval_dispatch::{Work, lookup};
 use keyval_messages::request::RangeRequest;
@@ -37,7 +37,10 @@ pub(super) async fn run(node: Arc<Node>) {
                 // An operator's pause is meant to hold the writes.
                 match published.dictionary.paused {
                     Some(_) => monitor.forget_outcomes(totals),
-                    None => monitor.on_outcomes(node.now().instant, totals, &timing),
+                    None => {
+                        monitor.on_outcomes(node.now().instant, totals, &timing);
+                        monitor.on_wait(node.now().instant, longest_wait(&node), &timing);
+                    }
                 }
             }
             None => monitor = ServiceMonitor::new(node.now().instant),
@@ -45,7 +48,8 @@ pub(super) async fn run(node: Arc<Node>) {
         let next_round = Instant::now() + timing.failure_timeout;
         loop {
             node.health.is_serving.store(monitor.is_serving(), Ordering::Relaxed);
-            node.health.failing_commands.set(monitor.problem(node.now().instant, &timing));
+            let problems = monitor.problem(node.now().instant, &timing).into_iter().chain(monitor.waiting_writes());
+            node.health.service_problems.set(problems.collect());
             tokio::select! {
                 biased;
                 Some((range, is_served)) = outcomes.recv() => monitor.on_read(node.now().instant, range, is_served),
@@ -67,6 +71,11 @@ async fn read(node: Arc<Node>, requests: Vec<RangeRequest>, report: UnboundedSen
             let _ = report.send((ranges[place as usize], !has_failed));
         }
     }
+}
+
+fn longest_wait(node: &Node) -> Option<LongestWait> {
+    let since = node.stats.iter().filter_map(|stats| stats.oldest_waiting_write.get()).min()?;
+    Some(LongestWait { since, is_mesh_busy: node.transfers.is_active(|| node.now().instant) })
 }
 
 fn client_outcomes(node: &Node, data_commands: &[CommandId]) -> Outcomes {

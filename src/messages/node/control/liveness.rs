@@ -119,6 +119,14 @@ pub enum HealthProblem {
         /// Whether clients' writes wait for the disk, and for so long that they time out.
         blocks_writes: bool,
     },
+    /// Writes of this node's clients have waited for seconds. Needs feature level 14.
+    WaitingWrites {
+        /// Whether some node is busy with a large value or a long command.
+        is_mesh_busy: bool,
+    },
+    /// The node is draining, and must stay on the roster until its clients have their replies.
+    /// Needs feature level 14.
+    HasClients,
 }
 
 /// What is wrong with a link over which messages still arrive. Round trips are in milliseconds.
@@ -168,13 +176,17 @@ impl HealthProblem {
         matches!(self, Self::ArchiveFailed | Self::Other(_))
     }
 
+    /// Whether this tells of trouble, and not only of a drain's progress.
+    pub fn is_trouble(&self) -> bool {
+        *self != Self::HasClients
+    }
+
     /// Describes several problems in one line.
     pub fn join<'a>(problems: impl IntoIterator<Item = &'a Self>) -> String {
         problems.into_iter().map(Self::to_string).collect::<Vec<_>>().join("; ")
     }
 }
 
-/// Nodes of feature level 9 are sent this text, and recognize a problem by how it begins.
 impl fmt::Display for HealthProblem {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -188,6 +200,8 @@ impl fmt::Display for HealthProblem {
             Self::FailingCommands { is_total: true } => formatter.write_str("no command succeeds"),
             Self::FailingCommands { is_total: false } => formatter.write_str("many commands fail"),
             Self::SlowDisk { sync_ms, .. } => write!(formatter, "its disk takes {sync_ms} ms for a sync"),
+            Self::WaitingWrites { .. } => formatter.write_str("writes have waited for seconds"),
+            Self::HasClients => formatter.write_str("it leaves once its clients have their replies"),
         }
     }
 }

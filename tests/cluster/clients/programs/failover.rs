@@ -1,4 +1,4 @@
-//! Job queues lose no acknowledged job when the head of their database is killed. `KEYVAL_ROUNDS` repeats each test.
+//! Job queues lose no acknowledged job when the head of their database is killed, or most nodes stall. `KEYVAL_ROUNDS` repeats each test.
 //!
 //! Each queue's program has three roles, chosen by its argument:
 //!
@@ -18,6 +18,7 @@ const JOBS: usize = 1000;
 /// The producer stays at most this far ahead of the worker, so that both are busy when the head dies.
 const BACKLOG: usize = 200;
 const KILL_AFTER: usize = 300;
+const STALL_AFTER: usize = 100;
 /// A failover may fail a few enqueues and interrupt a few jobs, but no more.
 const MAX_DISTURBED: usize = 10;
 
@@ -37,6 +38,54 @@ fn rq_loses_no_job_when_the_head_is_killed() {
 #[ignore = "slow: make test-long"]
 fn bullmq_loses_no_job_when_the_head_is_killed() {
     assert_no_job_is_lost("javascript/bullmq_failover.js");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn celery_outwaits_stalls() {
+    assert_outwaits_stalls("python/celery_failover.py");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn rq_outwaits_stalls() {
+    assert_outwaits_stalls("python/rq_failover.py");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn bullmq_outwaits_stalls() {
+    assert_outwaits_stalls("javascript/bullmq_failover.js");
+}
+
+/// The two other nodes stall. A short stall disturbs nothing. A long one closes the connections, as a restart of Valkey does.
+fn assert_outwaits_stalls(file: &str) {
+    let Some(program) = Program::find(file) else { return };
+    for round in 0..crate::rounds(2) {
+        let mesh = Mesh::of(Plan::of(3, 2).with_fixed_heads().with("KEYVAL__ARCHIVE__MODE", "behind"));
+        mesh.until_settled(0, PATIENCE);
+        assert_eq!(pinned::ask(&mut pinned::connect(&mesh.nodes[0].client, DATABASE), "DEL absent"), "0");
+        let node = [head(&mesh), mesh.others(head(&mesh))[1]][round % 2];
+        let mut queue = Queue::start(&program, &mesh, node);
+        let stall = |seconds| {
+            mesh.others(node).into_iter().for_each(|other| mesh.pause(other));
+            std::thread::sleep(Duration::from_secs(seconds)); // deliberate delay: the length of the fault
+            mesh.others(node).into_iter().for_each(|other| mesh.resume(other));
+        };
+
+        queue.work_until(STALL_AFTER);
+        let complaints = |queue: &Queue<'_>| [&queue.worker, queue.producer.as_ref().unwrap()].map(Process::errors);
+        let before = complaints(&queue);
+        stall(8);
+        let sent = queue.sent;
+        queue.work_until(sent + STALL_AFTER);
+        assert_eq!((0..sent).find(|job| !queue.done().contains(&job.to_string())), None);
+        assert_eq!((queue.restarts, complaints(&queue)), (0, before));
+
+        stall(20);
+        queue.work_until(JOBS - 2 * MAX_DISTURBED);
+        queue.assert_nothing_is_lost();
+    }
 }
 
 fn assert_no_job_is_lost(file: &str) {

@@ -3,12 +3,15 @@
 //! A writer takes the service name, the protocol version and the library as arguments, and `SENTINELS` and `PASSWORD` from the
 //! environment. It sends no password to the sentinels. It sets new keys to their own names, and prints each acknowledged one.
 
+use std::time::{Duration, Instant};
+
 use super::PATIENCE;
 use super::process::{Process, Program};
 use crate::client::Client;
 use crate::connections::sentinel::{agreed_primary, open_discovery_mesh, start};
-use crate::mesh::{Mesh, until};
+use crate::mesh::{Mesh, Plan, until};
 use crate::placement::pinned::{ask, plan};
+use crate::proxy::LinkState;
 
 const WRITES: usize = 50;
 const PYTHON: &str = "python/sentinel_writer.py";
@@ -41,6 +44,37 @@ fn ioredis_finds_a_mesh_with_a_password_through_open_discovery() {
 #[ignore = "slow: make test-long"]
 fn node_redis_finds_a_mesh_with_a_password_through_open_discovery() {
     assert_survives(JAVASCRIPT, &["any-name", "node-redis"], "secret");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn redis_py_leaves_a_primary_that_is_cut_off() {
+    assert_leaves_cut_off_primary(PYTHON, "redis-py");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn ioredis_leaves_a_primary_that_is_cut_off() {
+    assert_leaves_cut_off_primary(JAVASCRIPT, "ioredis");
+}
+
+fn assert_leaves_cut_off_primary(file: &str, library: &str) {
+    let Some(program) = Program::find(file) else { return };
+    let mesh = start(Plan::of(3, 2).with_faults(1));
+    let primary = agreed_primary(&mesh, &[0, 1, 2]);
+    let order = [primary].into_iter().chain(mesh.others(primary));
+    let sentinels = order.map(|node| mesh.nodes[node].client.as_str()).collect::<Vec<_>>().join(",");
+    let mut writer =
+        program.start(&["mymaster", "2", library], &[("SENTINELS", &sentinels), ("PASSWORD", "")], mesh.folder());
+    await_more_writes(&mut writer);
+    let start = Instant::now();
+    for (from, to) in mesh.others(primary).into_iter().flat_map(|other| [(primary, other), (other, primary)]) {
+        mesh.proxy.as_ref().expect("a proxy").set(from, to, LinkState { cut: true, ..LinkState::default() });
+    }
+    await_more_writes(&mut writer);
+    eprintln!("{library} wrote again after {:?}", start.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(15));
+    assert_stored(&mesh, mesh.others(primary)[0], "", &writer.output());
 }
 
 fn assert_survives(file: &str, [service, library]: &[&str; 2], password: &str) {

@@ -27,8 +27,7 @@ const RANGES: usize = 16;
 
 /// Nodes that do not suspect each other under the load of these tests, and do not group their keys.
 pub fn plan(nodes: usize, copies: u8) -> Plan {
-    let patient =
-        pinned::plan(nodes, copies).spread().with("KEYVAL__FAILURE_TIMEOUT", "5s").with("KEYVAL__CLIENT__PARK", "30s");
+    let patient = pinned::plan(nodes, copies).spread().with("KEYVAL__FAILURE_TIMEOUT", "5s");
     patient.with("KEYVAL__NODE__WORKERS", "2").without_learning()
 }
 

@@ -30,7 +30,7 @@ fn start(plan: Plan) -> Mesh {
 
 /// Commands may wait long enough for a failover on a busy machine.
 fn quick_plan() -> Plan {
-    pinned::plan(NODES, 2).with_fixed_heads().with("KEYVAL__NODE__WORKERS", "2").with("KEYVAL__CLIENT__PARK", "30s")
+    pinned::plan(NODES, 2).with_fixed_heads().with("KEYVAL__NODE__WORKERS", "2")
 }
 
 fn default_plan() -> Plan {

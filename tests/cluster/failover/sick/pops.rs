@@ -7,7 +7,7 @@ use super::{TIMEOUT, cut, heal, packed_and_spread};
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan};
 
-/// Longer than a plain write is tried, on the direct route and by a coordinator.
+/// Shorter than a node that is cut off keeps its clients.
 const STALL: Duration = Duration::from_secs(8);
 
 packed_and_spread!(no_job_is_lost_while_the_head_hears_nothing);
@@ -55,9 +55,8 @@ fn no_job_is_lost_while_the_head_hears_nothing(spread: &str) {
     heal(&mesh);
     for (consumer, (_, pop, job)) in consumers.iter_mut().zip(cases) {
         let mut reply = consumer.reply().unwrap();
-        // A command that has reached no head has taken nothing.
-        let refusals = ["TRYAGAIN", "CLUSTERDOWN", "MOVED"];
-        while matches!(&reply, Reply::Error(text) if refusals.iter().any(|code| text.starts_with(code))) {
+        // The cluster port redirects a command that it has not sent.
+        if matches!(&reply, Reply::Error(text) if text.starts_with("MOVED")) {
             reply = producer.ask(&pop.split(' ').collect::<Vec<_>>()).unwrap();
         }
         assert!(contains(&reply, job), "{pop}: {:.200}", format!("{reply:?}"));

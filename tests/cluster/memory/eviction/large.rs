@@ -67,7 +67,7 @@ fn watch_memory(mesh: &Mesh, nodes: &[usize], replies: &AtomicUsize, count: usiz
 #[ignore = "alone: make test-long"]
 fn a_thousand_clients_keep_a_hot_set_of_a_million_in_a_full_cache_while_its_head_is_killed() {
     let plan = Plan::of(3, 2).with_spread("always").hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind");
-    let plan = plan.with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "30s");
+    let plan = plan.with("KEYVAL__FAILURE_TIMEOUT", "2s");
     let plan = plan.with("KEYVAL__MEMORY__MAX", &MAX.to_string()).with("KEYVAL__MEMORY__POLICY", "allkeys-lru");
     let mesh = start(plan.with("KEYVAL__NODE__WORKERS", "4"));
     let client = &mut connect(&mesh, 0);

@@ -30,7 +30,7 @@ const VALUE_BYTES: usize = 4_000;
 
 /// Nodes with two workers, which publish their memory usage every second.
 fn plan(nodes: usize, copies: u8, max: usize, policy: &str) -> Plan {
-    let plan = pinned::plan(nodes, copies).with("KEYVAL__NODE__WORKERS", "2").with("KEYVAL__CLIENT__PARK", "30s");
+    let plan = pinned::plan(nodes, copies).with("KEYVAL__NODE__WORKERS", "2");
     let plan = plan.without_learning();
     plan.with("KEYVAL__MEMORY__MAX", &max.to_string()).with("KEYVAL__MEMORY__POLICY", policy)
 }

@@ -22,7 +22,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(900);
 
 fn large_plan(copies: u8) -> Plan {
     let plan = Plan::of(3, copies).spread().hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind");
-    plan.with_fixed_heads().with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "30s")
+    plan.with_fixed_heads().with("KEYVAL__FAILURE_TIMEOUT", "2s")
 }
 
 /// Waits until the sweep has moved so many keys.

@@ -38,7 +38,7 @@ fn assert_sees_all_keys(client: &mut Client) {
 fn a_mesh_that_grows_has_one_shard_a_drone_and_counts_every_key_once() {
     // These commands would keep the default layout packed.
     let plan = Plan::of(3, 2).spread().with("KEYVAL__NODE__WORKERS", "1");
-    let mut mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "30s"));
+    let mut mesh = Mesh::of(plan);
     mesh.until_settled(0, PATIENCE);
     let mut client = connect(&mesh.nodes[0].client, 0);
     for key in 0..KEYS {

@@ -18,7 +18,7 @@ const VALUE_BYTES: usize = 64 << 10;
 /// Three nodes with the product's defaults, but for the time that a busy machine needs.
 fn start(plan: Plan) -> Mesh {
     let plan = plan.with_spread("auto").with("KEYVAL__ARCHIVE__MODE", "behind");
-    let mesh = pinned::start(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "30s"));
+    let mesh = pinned::start(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s"));
     until_packed(&mesh);
     mesh
 }

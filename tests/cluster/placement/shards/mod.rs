@@ -27,7 +27,7 @@ fn key_count(mesh: &Mesh) -> String {
 
 fn quick_plan(spread: &str) -> Plan {
     let plan = pinned::plan(3, 2).with_spread(spread).with("KEYVAL__NODE__WORKERS", "2");
-    plan.with("KEYVAL__CLIENT__PARK", "30s").with("KEYVAL__ARCHIVE__MODE", "behind")
+    plan.with("KEYVAL__ARCHIVE__MODE", "behind")
 }
 
 /// Writes values of 1,000 bytes, and stops after the first pipeline with an error.

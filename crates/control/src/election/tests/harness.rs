@@ -327,15 +327,20 @@ impl Cluster {
             return;
         }
         let mut effects = Vec::new();
+        let applied_before = machine.storage().applied().index;
         machine.step(now, input, &mut effects);
-        let snapshot = state.disk.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
-        let durable = state.disk.entries.last().map_or(snapshot, |entry| entry.index);
         let applied = machine.storage().applied().index;
-        assert!(
-            machine.writes.is_saving_snapshot() || applied <= durable,
-            "{node:?} applied {applied}, {durable} is durable"
-        );
+        let has_applied_entry = applied > applied_before && !machine.writes.is_saving_snapshot();
         let (deadline, incarnation) = (machine.deadline(), state.incarnation);
+        if has_applied_entry && !self.has_forged_messages {
+            // A committed entry need not be durable here. `publish` checks that it is never lost.
+            let last_durable = |state: &Node| {
+                let snapshot = state.disk.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+                state.disk.entries.last().map_or(snapshot, |entry| entry.index)
+            };
+            let is_durable = self.nodes.values().any(|state| last_durable(state) >= applied);
+            assert!(is_durable, "{node:?} applied {applied}, which is on no disk");
+        }
         if let Some(deadline) = deadline {
             let at = self.global(node, deadline);
             self.schedule(at, SimEvent::Wake(node, incarnation));

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_messages::node::{Proposal, Regroup};
-use keyval_messages::ownership::{Applied, MeshSettings, Order};
-use keyval_types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Sequence, ShardId, Stamp};
+use keyval_messages::ownership::{Applied, Chain, MeshSettings, Order};
+use keyval_types::{Epoch, FeatureLevel, Generation, MeshId, NodeId, RangeId, Sequence, ShardId, Stamp};
 use keyval_wire::codec;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -403,19 +403,20 @@ fn a_packed_mesh_spreads_to_one_shard_for_each_drone_and_worker() {
 }
 
 #[test]
-fn only_the_loss_of_a_range_changes_the_epoch_in_which_it_began() {
-    let begun = |mesh: &TestMesh| -> Vec<Epoch> {
-        mesh.dictionary
-            .ranges()
-            .map(|(range, chain)| mesh.dictionary.shard_with(range).begun_of(range, chain))
-            .collect()
+fn only_the_loss_of_a_range_changes_the_epoch_and_the_generation_in_which_it_began() {
+    let begun = |mesh: &TestMesh| -> Vec<(Epoch, Generation)> {
+        let of_range = |(range, chain): (RangeId, &Arc<Chain>)| {
+            let shard = mesh.dictionary.shard_with(range);
+            (shard.begun_of(range, chain), shard.generation_of(range, chain))
+        };
+        mesh.dictionary.ranges().map(of_range).collect()
     };
     let mut mesh = TestMesh::with_shards(Spread::Always, 3, 1, 1);
     let lost = mesh.headed(3);
     mesh.restart(3);
     mesh.settle();
     let before = begun(&mesh);
-    assert_eq!(before.iter().filter(|epoch| **epoch > Epoch(0)).count(), lost);
+    assert_eq!(before.iter().filter(|(epoch, _)| *epoch > Epoch(0)).count(), lost);
     for spread in [Spread::Never, Spread::Always, Spread::Never] {
         set_spread(&mut mesh, spread);
         mesh.settle();
@@ -423,7 +424,7 @@ fn only_the_loss_of_a_range_changes_the_epoch_in_which_it_began() {
     }
     mesh.restart(nodes_of(&mesh, 0)[0]);
     mesh.settle();
-    assert!(begun(&mesh).iter().zip(&before).all(|(now, before)| now > before));
+    assert!(begun(&mesh).iter().zip(&before).all(|(now, before)| now.0 > before.0 && now.1 > before.1));
 }
 
 /// Interrupts a regroup after each number of inputs, and lets `fault` strike there.

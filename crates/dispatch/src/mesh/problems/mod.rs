@@ -56,6 +56,7 @@ pub fn problems(view: &View<'_>) -> Vec<Problem> {
     unhealthy_nodes(view, &mut found);
     slow_disks(view, &mut found);
     failing_commands(view, &mut found);
+    waiting_writes(view, &mut found);
     found.extend(view.idle_meshes.iter().map(idle_mesh));
     found.extend(super::backup_status(view).iter().flat_map(|backup| backup.problems()));
     found.extend(view.published.iter().flat_map(|it| it.dictionary.operations().problems(view.now.wall_ms)));
@@ -457,6 +458,30 @@ fn failing_commands(view: &View<'_>, found: &mut Vec<Problem>) {
     if !names.is_empty() {
         let what = format!("commands keep failing with TRYAGAIN, UNCERTAIN or CLUSTERDOWN on {}", names.join(", "));
         found.push(problem(true, "commands-failing", what, "the other problems and `keyval ctl incidents` tell why"));
+    }
+}
+
+fn waiting_writes(view: &View<'_>, found: &mut Vec<Problem>) {
+    let Some(published) = view.published else { return };
+    let mut names = Vec::new();
+    let mut doing =
+        "they wait for a head, a replica, a lock or memory; the other problems and `keyval ctl incidents` tell which";
+    for (node, problems) in view.ailing {
+        for problem in problems {
+            let HealthProblem::WaitingWrites { is_mesh_busy } = problem else { continue };
+            names.push(published.dictionary.name_of(*node));
+            if *is_mesh_busy {
+                doing = "they wait behind a large value or a long command, and go on when that has passed";
+            }
+        }
+    }
+    if !names.is_empty() {
+        found.push(problem(
+            true,
+            "writes-waiting",
+            format!("writes have waited for seconds on {}", names.join(", ")),
+            doing,
+        ));
     }
 }
 

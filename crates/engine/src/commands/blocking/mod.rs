@@ -5,7 +5,6 @@
 //! two, and `condition` and `interest` say what a command waits for.
 
 mod condition;
-mod hold;
 mod interest;
 mod lists;
 mod reply;
@@ -15,7 +14,6 @@ mod tests;
 use std::time::Duration;
 
 pub use condition::{Condition, conditions};
-pub use hold::hold;
 pub use interest::{Interest, Waiting};
 pub use keyval_messages::request::WaiterId;
 pub(super) use lists::COMMANDS;
@@ -25,12 +23,8 @@ use super::streams::read;
 use super::{Call, CommandError, Flags, long_double};
 use keyval_resp as resp;
 
-/// How long a receipt (the stored result of a blocking pop) is kept at least. Without a change of head, it is twice that at most.
-pub const RECEIPT_LIFETIME: Duration = Duration::from_secs(45);
-
-/// For how long a node tries to learn the outcome of a blocking pop, on every route. Giving up
-/// earlier would lose the element.
-pub const POP_PATIENCE: Duration = Duration::from_secs(30);
+/// For how long a head is asked to hold an `Await`, so that idle clients cost next to nothing.
+pub const AWAIT_TIME: Duration = Duration::from_secs(30);
 
 impl Call<'_> {
     /// Whether the command waits if there is nothing to take.

@@ -5,7 +5,6 @@
 //! Join       BLOCKED, with a `Supply` if the command has one key
 //! Await      WOKEN, or IDLE after its time; BLOCKED from a coordinator
 //! Leave      OK
-//! Recall     the attempt's reply, NOTAPPLIED or FORGOTTEN
 //! ```
 
 use bytes::Bytes;
@@ -24,10 +23,6 @@ pub enum BlockingReply {
     Woken,
     /// The waiter keeps its place if it sends another `Await`.
     Idle,
-    /// The attempt took nothing and never will.
-    NotApplied,
-    /// The attempt may have taken something, and the range had no room to keep the result.
-    Forgotten,
 }
 
 /// What the key of a `Join` holds. It is an integer at the end of `BLOCKED`.
@@ -78,8 +73,6 @@ impl From<BlockingReply> for Reply {
             BlockingReply::Presumed => marker("PRESUMED"),
             BlockingReply::Woken => marker("WOKEN"),
             BlockingReply::Idle => marker("IDLE"),
-            BlockingReply::NotApplied => marker("NOTAPPLIED"),
-            BlockingReply::Forgotten => marker("FORGOTTEN"),
         }
     }
 }
@@ -94,8 +87,6 @@ impl From<Reply> for BlockingReply {
             Reply::Simple(name) if name == "PRESUMED" => Self::Presumed,
             Reply::Simple(name) if name == "WOKEN" => Self::Woken,
             Reply::Simple(name) if name == "IDLE" => Self::Idle,
-            Reply::Simple(name) if name == "NOTAPPLIED" => Self::NotApplied,
-            Reply::Simple(name) if name == "FORGOTTEN" => Self::Forgotten,
             reply => Self::Result(reply),
         }
     }

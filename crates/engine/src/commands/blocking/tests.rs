@@ -35,8 +35,6 @@ fn replies_parse_to_what_they_were_made_from() {
         BlockingReply::Presumed,
         BlockingReply::Woken,
         BlockingReply::Idle,
-        BlockingReply::NotApplied,
-        BlockingReply::Forgotten,
     ] {
         assert_eq!(BlockingReply::from(Reply::from(reply.clone())), reply);
     }

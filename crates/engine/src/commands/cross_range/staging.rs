@@ -132,6 +132,11 @@ impl<'a> Garbage<'a> {
         self.keyspace.sweep_except(limit, |_| true)
     }
 
+    /// Builds changes that delete some of the receipts of 0.7.0.
+    pub fn sweep_receipts(&self, limit: Amount) -> Vec<Change> {
+        self.keyspace.sweep_receipts(limit)
+    }
+
     /// The collections that can be dropped whole, in ascending order.
     pub fn collections(&self) -> impl Iterator<Item = Serial> {
         self.keyspace.keyless_collections().filter(|id| !self.is_spared(*id)).map(CollectionId::to_serial)

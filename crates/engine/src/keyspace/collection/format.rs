@@ -72,7 +72,7 @@ impl Kind {
 pub(crate) struct CollectionId(u64);
 
 impl CollectionId {
-    /// The reserved collection that holds receipts: the results of recent blocking pops, kept in case a reply is lost.
+    /// The reserved collection in which 0.7.0 keeps receipts, the results of recent blocking pops. They count as orphans.
     pub const RECEIPTS: Self = Self::reserved(0);
 
     /// An id above any that a range will ever assign, and below the placeholder ids of collections that do not exist yet.

@@ -35,8 +35,6 @@ pub(in crate::keyspace) struct LargeTable {
     next_expiry: Option<u64>,
     live: Usage,
     orphaned: Usage,
-    /// The size of the stored results of recent blocking pops. They belong to no key, but must not be swept as garbage.
-    receipts: Usage,
     /// The size of the records of cross-range transactions. They belong to no key, but must not be swept as garbage.
     ledger: Usage,
     /// The sequence numbers of the first and the last write since the table stopped being empty. None until one is noted.
@@ -149,11 +147,6 @@ impl LargeTable {
     #[inline]
     pub fn orphaned(&self) -> Usage {
         self.orphaned
-    }
-
-    #[inline]
-    pub fn receipts(&self) -> Usage {
-        self.receipts
     }
 
     #[inline]
@@ -322,7 +315,7 @@ impl LargeTable {
     #[inline]
     fn account(&mut self, id: CollectionId, before: Summary, after: Summary) {
         if id.is_reserved() {
-            let total = if id == CollectionId::RECEIPTS { &mut self.receipts } else { &mut self.ledger };
+            let total = if id == CollectionId::RECEIPTS { &mut self.orphaned } else { &mut self.ledger };
             total.subtract(before.usage);
             return total.add(after.usage);
         }
@@ -413,6 +406,11 @@ impl LargeTable {
         changes
     }
 
+    pub fn sweep_receipts(&self, limit: Amount) -> Vec<Change> {
+        let receipts = self.records_of(CollectionId::RECEIPTS).take(limit.keys);
+        receipts.map(|(id, receipt)| deletion(id, &receipt.subkey)).collect()
+    }
+
     /// The hashes that have expired fields, earliest first, each with its key.
     pub fn with_expired_fields(&self, wall_ms: u64) -> impl Iterator<Item = (&[u8], CollectionId, &Large)> {
         self.by_expiry.iter().take_while(move |(expiry, _)| *expiry <= wall_ms).map(|(_, id)| {
@@ -426,7 +424,7 @@ impl LargeTable {
         let records: usize = self.collections.values().map(|owned| owned.large.records()).sum();
         Amount {
             keys: records + self.collections.len(),
-            bytes: self.live.memory + self.orphaned.memory + self.receipts.memory + self.ledger.memory,
+            bytes: self.live.memory + self.orphaned.memory + self.ledger.memory,
         }
     }
 

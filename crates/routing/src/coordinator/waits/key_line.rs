@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId, hold};
+use keyval_engine::commands::blocking::{AWAIT_TIME, BlockingReply, Condition, Supply, WaiterId};
 use keyval_messages::client::Reply;
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
@@ -98,8 +98,6 @@ struct Registration {
     /// Present while a `Join` is unanswered. It is the number of the first client to arrive after that was sent.
     joining: Option<Arrival>,
     is_awaiting: bool,
-    /// How many `Await`s have ended without a turn.
-    idle_replies: u32,
     /// Whether the key may be ready, so that a `Join` must precede the next `Await`.
     needs_join: bool,
 }
@@ -226,7 +224,7 @@ impl KeyLine {
         let Some(registration) = self.registration.as_mut().filter(|it| it.waiter == waiter) else { return };
         registration.is_awaiting = false;
         match reply {
-            BlockingReply::Idle => registration.idle_replies = registration.idle_replies.saturating_add(1),
+            BlockingReply::Idle => {}
             BlockingReply::Woken => registration.needs_join = true,
             // A `Join` that is under way ends in the same failure, which its clients must learn of, or else it succeeds.
             _ if registration.joining.is_some() => registration.needs_join = true,
@@ -279,8 +277,7 @@ impl KeyLine {
             && it.joining.is_none()
         {
             it.is_awaiting = true;
-            let request =
-                RangeRequest::blocking(it.range, it.waiter, BlockingStep::Await(hold(links.park(), it.idle_replies)));
+            let request = RangeRequest::blocking(it.range, it.waiter, BlockingStep::Await(AWAIT_TIME));
             links.submit(Purpose::Await(it.waiter), vec![request]);
         }
     }
@@ -307,7 +304,6 @@ impl KeyLine {
             range,
             joining: None,
             is_awaiting: false,
-            idle_replies: 0,
             needs_join: false,
         });
         (registration.joining, registration.needs_join, self.look_at) = (Some(arrivals.next), false, None);

@@ -160,10 +160,9 @@ impl Waits {
                 arrival.into_iter().for_each(|it| self.remove(it, errors::try_again(), links.now.instant));
                 self.answer(origin, Reply::ok());
             }
-            // The session asks for a lost result. None is stored here, and the transaction has already tried for as long as it
-            // could to learn its outcome.
-            (BlockingStep::Recall(_), _) => self.answer(origin, Reply::from(BlockingReply::Forgotten)),
-            (BlockingStep::Join | BlockingStep::JoinFor(_), _) => self.answer(origin, errors::syntax()),
+            (BlockingStep::Join | BlockingStep::JoinFor(_) | BlockingStep::Recall(_), _) => {
+                self.answer(origin, errors::syntax())
+            }
         }
     }
 

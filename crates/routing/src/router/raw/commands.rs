@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use keyval_dictionary::Dictionary;
-use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::{ArgList, Call, DataCommand};
-use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::response::Response;
 use keyval_resp::borrow_arguments;
@@ -129,6 +127,12 @@ impl RawCommands {
         self.bytes.capacity() + self.commands.capacity() * size_of::<RawCommand>()
     }
 
+    /// The size of the commands in RESP.
+    #[inline]
+    pub fn length(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Whether any command may change a key.
     #[inline]
     pub fn writes(&self) -> bool {
@@ -176,14 +180,6 @@ impl RawCommands {
         let mut arguments = ArgList::new();
         borrow_arguments(&self.bytes[command.span.clone()], usize::MAX, &mut arguments).expect("it was parsed before");
         arguments
-    }
-
-    /// Until when a blocking pop among the commands waits for its outcome. None unless one is in doubt.
-    pub(in crate::router) fn pop_deadline(&self) -> Option<Instant> {
-        let is_pop_in_doubt =
-            |command: &RawCommand| command.is_pop && command.reply.is_none() && command.number.is_some();
-        let has_pop = self.commands.iter().any(is_pop_in_doubt) && !planted::is(Bug::PopTimesOut);
-        has_pop.then(|| self.since + POP_PATIENCE)
     }
 
     /// Answers the pops that have certainly not run. As requests they could overtake waiting clients.

@@ -7,7 +7,6 @@ mod retry;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keyval_engine::commands::blocking::POP_PATIENCE;
 use keyval_engine::commands::errors;
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_faults::planted::{self, Bug};
@@ -92,12 +91,6 @@ impl RawMessage {
     fn is_pop_at(&self, position: usize) -> bool {
         self.lists.iter().flat_map(|list| &list.commands).nth(position).is_some_and(RawCommand::is_pop)
     }
-
-    /// For how long after its send the message's writes are sent again.
-    fn patience(&self, park: Duration) -> Duration {
-        let has_pop = self.lists.iter().any(|list| list.commands.last().is_some_and(RawCommand::is_pop));
-        if has_pop { park.max(POP_PATIENCE) } else { park }
-    }
 }
 
 /// Lists share a message only if this is the same. Reads travel apart from other connections'
@@ -121,8 +114,7 @@ impl Router {
         while let Some(mut first) = lists.next() {
             assert!(!first.commands.is_empty(), "a session submits no empty list");
             let Some(to) = self.raw_destination(now, &first) else {
-                let deadline = first.since + self.config.park;
-                if first.were_direct && now >= deadline.max(first.pop_deadline().unwrap_or_default()) {
+                if first.were_direct && now >= first.since + self.config.park {
                     first.give_up(&errors::uncertain());
                 }
                 self.raw.to_retry.push(first);
@@ -230,7 +222,7 @@ impl Router {
         }
 
         let BatchReplies { replies, encoded, values, .. } = replies;
-        let may_resend = now < at + message.patience(self.config.park);
+        let may_resend = now < at + self.config.park;
         let mut replies = replies.into_iter();
         let mut values = values.into_iter();
         let mut end = 0;
@@ -274,7 +266,7 @@ impl Router {
         effects: &mut Vec<Effect>,
     ) {
         let is_repeatable = message.numbering.is_some() || !message.lists[0].writes;
-        if is_repeatable && now < sent_at + message.patience(self.config.park) {
+        if is_repeatable && now < sent_at + self.config.park {
             return self.end_raw(message, effects, |command, number| command.number = number);
         }
         message.lists.iter_mut().for_each(|list| list.give_up(error));

@@ -4,6 +4,7 @@ use keyval_messages::request::{BlockingStep, RangeOperation, WaiterId};
 
 use super::*;
 use crate::router::resending::is_head_lost;
+use keyval_types::FeatureLevel;
 
 const IN_DOUBT: Attempt = Attempt::InDoubt(Generation(1));
 
@@ -59,14 +60,28 @@ fn a_prepare_waits_for_the_reply_of_its_old_head() {
 
 #[test]
 fn internal_requests_are_not_numbered() {
+    let internal = RangeRequest { operation: RangeOperation::Participant("x".into()), ..request("a", true) };
+    assert_eq!(ids(&Case::new(Some(TWO)).submit(1, &[internal])), [None]);
+}
+
+#[test]
+fn an_attempt_of_a_blocking_command_is_numbered_once_every_head_understands_that() {
     let waiter = WaiterId { incarnation: INCARNATION, client: 1, first_attempt: 0 };
-    let blocking = |step| RangeOperation::Blocking(waiter, step);
-    for operation in
-        [RangeOperation::Participant("x".into()), blocking(BlockingStep::Attempt(0)), blocking(BlockingStep::Recall(0))]
-    {
-        let internal = RangeRequest { operation, ..request("a", true) };
-        assert_eq!(ids(&Case::new(Some(TWO)).submit(1, &[internal])), [None]);
+    let attempt =
+        RangeRequest { operation: RangeOperation::Blocking(waiter, BlockingStep::Attempt(0)), ..request("a", true) };
+    for (level, is_numbered) in [(FeatureLevel::OLDEST_LIVE, false), (FeatureLevel::NUMBERED_POPS, true)] {
+        let mut case = Case::new(None);
+        case.step(adopt(dictionary(1, Some(TWO)).with_feature_level(level)));
+        assert_eq!(ids(&case.submit(1, std::slice::from_ref(&attempt)))[0].is_some(), is_numbered);
     }
+}
+
+#[test]
+fn a_withdrawn_write_in_doubt_is_sent_again() {
+    let mut case = Case::new(None);
+    case.submit(1, &[lost(5, request("a", true)), request("a", true)]);
+    assert_eq!(answers(&case.step(Input::Withdraw(1))), [(1, 1, "CLUSTERDOWN".into())]);
+    assert_eq!(sent(&case.step(adopt(dictionary(1, Some(TWO))))), [(Some(TWO), 1, 1)]);
 }
 
 #[test]
@@ -159,11 +174,8 @@ fn without_a_head_in_time_a_write_gets_the_error_of_its_loss_and_a_read_is_refus
 #[test]
 fn a_write_in_doubt_is_never_answered_as_not_applied() {
     let carried = |outcomes| Input::Carried { peer: TWO, id: 1, from: 0, outcomes };
-    let endings = [
-        vec![carried(vec![not_head(), ok()])],
-        vec![carried(vec![Outcome::Replied(errors::try_again()), ok()])],
-        vec![carried(vec![not_head()]), Input::Withdraw(1)],
-    ];
+    let endings =
+        [vec![carried(vec![not_head(), ok()])], vec![carried(vec![Outcome::Replied(errors::try_again()), ok()])]];
     for inputs in endings {
         let mut case = Case::new(Some(TWO));
         case.submit(1, &[lost(5, request("a", true)), request("a", false)]);

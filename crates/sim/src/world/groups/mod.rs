@@ -151,7 +151,7 @@ impl World {
     }
 
     /// The range to which the node on a host sends the commands for a key.
-    pub(super) fn range_known_at(&self, host: Host, key: &[u8]) -> RangeId {
+    pub(crate) fn range_known_at(&self, host: Host, key: &[u8]) -> RangeId {
         let known = self.places[host.0].node.as_ref().and_then(|node| node.known());
         self.range_in(known.map(|published| &*published.dictionary), key)
     }

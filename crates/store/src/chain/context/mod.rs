@@ -45,7 +45,7 @@ pub struct StoreContext {
     /// The steps in which `~` trims a stream.
     stream_nodes: NodeLimits,
     follows_redis_8: bool,
-    /// How long a command may wait in a queue before it is refused as not applied (`client.park`).
+    /// `client.park`.
     pub park: Duration,
     /// How keys map to ranges, by their databases and key groups.
     pub(crate) groups: GroupView,

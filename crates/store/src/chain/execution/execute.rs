@@ -287,8 +287,8 @@ impl Executor {
             return Ok(None);
         }
         require(!replication.membership().predates_tenure(Some(id)))?;
-        let Verdict::Answer(answer) = replication.verdict(id, invocation.writes, &mut ctx.shared.resources.replies)
-        else {
+        let replies = &mut ctx.shared.resources.replies;
+        let Verdict::Answer(answer) = replication.verdict(id, invocation.range, invocation.writes, replies) else {
             return Ok(None);
         };
         let pending = invocation.request.ok_or(Blocked::Later)?;
@@ -398,7 +398,8 @@ pub(super) fn record_reply(
     let response = take_reply(reply);
     let log = ctx.shared.change_log();
     let entries = if has_changes { log.clones().len() + log.by_range().count() } else { 1 };
-    let is_pop = || invocation.keyed().is_some_and(Call::may_block);
+    let is_pop =
+        || invocation.keyed().is_some_and(Call::may_block) || invocation.request.is_some_and(|it| it.kind.is_attempt());
     replication.record_reply(id, &response, entries, is_pop, &mut ctx.shared.resources.replies);
     reply.respond(response);
 }

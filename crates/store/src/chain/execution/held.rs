@@ -28,7 +28,7 @@ pub(super) struct HeldRequests {
     queues: BTreeMap<QueueId, VecDeque<RequestNumber>>,
     /// The number of requests for each range that has any.
     counts: BTreeMap<RangeId, usize>,
-    /// When each request has waited for `client.park`.
+    /// When each request has waited for the hold time.
     deadlines: BTreeSet<(Instant, RequestNumber)>,
     due: BTreeSet<RequestNumber>,
     /// No entry is empty.
@@ -104,7 +104,7 @@ impl HeldRequests {
         if let Some(&former_first) = queue.get(1).filter(|_| position == 0) {
             self.leave_turn(former_first);
         }
-        let deadline = pending.reply_to.since + ctx.shared.park;
+        let deadline = pending.reply_to.since + ctx.shared.hold_time();
         self.deadlines.insert((deadline, number));
         *self.counts.entry(pending.request.range()).or_default() += 1;
         ctx.shared.load.add_command(&pending);
@@ -198,7 +198,7 @@ impl HeldRequests {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// A request that has waited for `client.park`.
+    /// A request that has waited for the hold time.
     pub fn next_overdue(&self, now: Instant) -> Option<RequestNumber> {
         self.deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, number)| *number)
     }

@@ -225,7 +225,6 @@ impl Executor {
         for range in due.iter().copied() {
             self.expire_in_turn(replication, range, ctx);
             self.sweep(replication, range, ctx);
-            self.purge_receipts(replication, range, ctx);
             if self.ranges[range].keyspace.ledger_count() > 0 && replication.is_head() {
                 self.audit.note_records(ctx);
             }
@@ -252,7 +251,7 @@ impl Executor {
             let expiry = self.ranges[range].next_expiry(replication, ctx);
             let sweep = self.next_sweep(replication, range, ctx);
             let range = &mut self.ranges[range];
-            ctx.shared.alarms.wake_by(range, earliest([expiry, sweep, range.next_purge()]));
+            ctx.shared.alarms.wake_by(range, earliest([expiry, sweep]));
         }
         let timeout = earliest([self.held.deadline(), self.replies.deadline()]);
         let timeout = timeout.map(|at| at.max(suspended_until.unwrap_or(at)));
@@ -324,10 +323,7 @@ impl Executor {
 
     /// Forgets what holds only while no other node can have been the head.
     fn forget_promises(&mut self, replication: &Replication, ctx: &mut Context) {
-        for range in self.ranges.values_mut() {
-            ctx.shared.cleared.forget(range.id);
-            range.purge = None;
-        }
+        self.ranges.all().iter().for_each(|range| ctx.shared.cleared.forget(range.id));
         self.locks.release_in(|_| true);
         self.dismiss_waiters(replication, ctx);
         self.announcements.drop_all(replication.id(), ctx);

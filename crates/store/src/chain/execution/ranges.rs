@@ -12,7 +12,6 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::request::run_digest;
 use keyval_types::{Instant, RangeId, prefetch};
 
-use super::blocking::Purge;
 use super::cross_range::RangeTimes;
 use super::groups::Traffic;
 use super::memory::Usage;
@@ -42,8 +41,6 @@ pub(crate) struct RangeData {
     pub(super) ttl_key_count: usize,
     /// The progress of deleting the elements of deleted collections.
     pub(super) sweep: Sweep,
-    /// When to delete old receipts of blocking pops. Present while this head has any.
-    pub(super) purge: Option<Purge>,
     pub(super) traffic: Traffic,
 }
 
@@ -60,7 +57,6 @@ impl RangeData {
             expiry_turn: None,
             ttl_key_count: 0,
             sweep: Sweep::default(),
-            purge: None,
             traffic: Traffic::default(),
         }
     }

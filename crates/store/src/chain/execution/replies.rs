@@ -19,6 +19,7 @@ use keyval_types::{Epoch, Instant, Sequence, prefetch};
 use super::Executor;
 use super::request::ReplyTo;
 use crate::chain::context::{Context, StoreContext};
+use crate::router::hold_time;
 use keyval_replication::Replication;
 
 /// The least time between two searches for replies that have timed out, each of which reads the whole queue.
@@ -68,6 +69,11 @@ impl WaitingReply {
 }
 
 impl StoreContext {
+    /// How long a request that has not run is held, before it goes back to its router.
+    pub fn hold_time(&self) -> Duration {
+        hold_time(self.park)
+    }
+
     /// How long a client waits for an executed write to replicate: `client.park` plus two failure timeouts.
     pub fn write_timeout(&self) -> Duration {
         self.park + 2 * self.env.mesh.timing().failure_timeout

@@ -182,17 +182,23 @@ impl RequestKind {
         }
     }
 
-    /// Whether the reply log serves such a request. The others have receipts or commit records, or read again on purpose.
+    /// Whether the reply log serves such a request. The others have commit records, or run again on purpose.
     pub fn may_be_numbered(&self) -> bool {
-        !matches!(
-            self,
-            Self::Blocking(..)
-                | Self::Participant(_)
-                | Self::Batch(BatchKind::Resolve | BatchKind::Snapshot | BatchKind::Fetch)
-                | Self::Listing { .. }
-                | Self::Pull
-                | Self::ReadMoving { .. }
-        )
+        self.is_attempt()
+            || !matches!(
+                self,
+                Self::Blocking(..)
+                    | Self::Participant(_)
+                    | Self::Batch(BatchKind::Resolve | BatchKind::Snapshot | BatchKind::Fetch)
+                    | Self::Listing { .. }
+                    | Self::Pull
+                    | Self::ReadMoving { .. }
+            )
+    }
+
+    /// Whether the request tries a blocking command.
+    pub fn is_attempt(&self) -> bool {
+        matches!(self, Self::Blocking(_, BlockingStep::Attempt(_)))
     }
 
     /// Whether the request runs a client's command or transaction.

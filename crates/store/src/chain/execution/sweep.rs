@@ -17,7 +17,7 @@ use keyval_engine::commands::cross_range::Garbage;
 use keyval_engine::keyspace::Amount;
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::collections::{Serial, drop_collection};
-use keyval_types::{Instant, RangeId, Sequence};
+use keyval_types::{FeatureLevel, Instant, RangeId, Sequence};
 
 use crate::chain::context::{Context, garbage};
 use crate::chain::execution::{Executor, RangeData};
@@ -110,7 +110,10 @@ impl Executor {
             return;
         }
         let garbage = Garbage::of(keyspace, self.locks.drafts(range));
-        let deletions = [sweep.take_drops(&garbage, replication, limit.keys), garbage.sweep_hidden(limit)].concat();
+        let mut deletions = [sweep.take_drops(&garbage, replication, limit.keys), garbage.sweep_hidden(limit)].concat();
+        if ctx.shared.env.mesh.feature_level() >= FeatureLevel::NUMBERED_POPS {
+            deletions.extend(garbage.sweep_receipts(limit));
+        }
         if deletions.is_empty() {
             sweep.debt = 0;
             return;

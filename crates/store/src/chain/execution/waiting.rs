@@ -1,9 +1,9 @@
 //! What a head does with a request that cannot run yet: it holds the request, tries it again, and
 //! gives it back when its time is up.
 //!
-//! A request that is held for `client.park` is refused as certainly not applied. But a request
+//! A request that is held for the *hold time* is returned as certainly not applied. But a request
 //! waits for a live transaction as long as that takes. A router gives up on a head that stays
-//! silent, so after half of `client.park` the head returns the request's queue as
+//! silent, so after half of that time the head returns the request's queue as
 //! [`NotApplied::Locked`], and the router sends it again with a new deadline.
 
 use keyval_engine::commands::cross_range::ParticipantReply;
@@ -92,7 +92,7 @@ impl Executor {
         match blocked {
             Blocked::NeedsThread(ranges) => return self.lend(replication, pending, ranges, ctx),
             Blocked::Locked(conflict) => {
-                self.locks.wait(pending.number, conflict, pending.reply_to.since + ctx.shared.park / 2);
+                self.locks.wait(pending.number, conflict, pending.reply_to.since + ctx.shared.hold_time() / 2);
                 return self.held.insert(pending, ctx);
             }
             Blocked::Later | Blocked::Lent(_) => {}
@@ -175,7 +175,7 @@ impl Executor {
         }
     }
 
-    /// Refuses the requests that have been held for `client.park`.
+    /// Returns the requests that have been held for the hold time.
     pub(super) fn refuse_overdue(&mut self, ctx: &mut Context) {
         while let Some(number) = self.held.next_overdue(ctx.instant()) {
             self.take_held(number, ctx).refuse(NotApplied::Held, ctx);

@@ -1,13 +1,11 @@
-//! Tests of blocking commands at the head: the queues of blocked clients, and the stored results (receipts) for lost replies.
+//! Tests of blocking commands at the head: the queues of blocked clients, and the recovery of lost replies.
 
 use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
 use keyval_messages::request::{BlockingStep, RangeOperation};
 
 use super::*;
-use crate::chain::RECEIPT_LIFETIME;
-use crate::chain::execution::blocking::{
-    BACKLOG, GRACE, MAX_IN_TURN, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_BYTES,
-};
+use crate::chain::execution::blocking::{BACKLOG, GRACE, MAX_IN_TURN, MAX_WAITER_BYTES};
+use crate::exactly_once::{Attempt, Sender, WriteId};
 
 const HOLD: Duration = Duration::from_millis(100);
 const BLOCKED: BlockingReply = BlockingReply::Blocked(Vec::new());
@@ -50,12 +48,13 @@ impl TestMesh {
         self.blocking_reply(ticket).expect("a reply")
     }
 
-    fn recall(&mut self, at: NodeId, client: u64, number: u64) -> BlockingReply {
-        let ticket = self.send(
-            at,
-            RangeRequest { write: true, ..RangeRequest::blocking(R, waiter(client), BlockingStep::Recall(number)) },
-        );
-        self.blocking_reply(ticket).expect("a reply")
+    /// Sends an attempt under an id. Its own number is the same for every send.
+    fn start_numbered_attempt(&mut self, at: NodeId, attempt: Attempt, line: &str) -> u64 {
+        let sender = Sender::router(ORIGIN, Incarnation(1), 0);
+        let version = self.nodes[&at].store.version();
+        let id = Some(WriteId { sender, number: 1, low_water: 0, version, attempt });
+        let operation = RangeOperation::Blocking(waiter(1), BlockingStep::Attempt(0));
+        self.send(at, RangeRequest { operation, id, ..request(line) })
     }
 
     /// Blocks a client at A. Returns the ticket of its `Await`, the request that is answered when the client is woken.
@@ -70,10 +69,6 @@ impl TestMesh {
 
     fn waiter_bytes(&self) -> usize {
         self.nodes[&A].store.internals(R).0.waiter_bytes
-    }
-
-    fn receipts(&self, at: NodeId) -> usize {
-        self.nodes[&at].store.keyspace(R).expect("a replica").receipt_count()
     }
 
     /// Lets time pass with valid leases.
@@ -257,63 +252,41 @@ fn the_memory_of_waiters_is_bounded() {
 }
 
 #[test]
-fn a_result_outlasts_a_move_and_a_failover_and_is_purged_later() {
-    let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
-    mesh.execute(A, "RPUSH k a");
-    assert_eq!(mesh.attempt(A, 1, 4, "BLPOP k 0"), popped("k", "a"));
-    // Write more than the range's size, so that the joining replica gets a full copy instead of the recent writes.
-    mesh.overwrite(1, 100);
-    mesh.join(C);
-    assert!(mesh.nodes[&B].store.transfers().streamings > 0);
-    mesh.promote(C);
-    mesh.hand_over(&[B, C]);
-    mesh.hand_over(&[C]);
-    mesh.pass_time(RECEIPT_LIFETIME - Duration::from_secs(3));
-    assert_eq!(mesh.recall(C, 1, 4), popped("k", "a"));
-    mesh.pass_time(Duration::from_secs(3));
-    assert_eq!(mesh.receipts(C), 0);
+fn a_resent_attempt_takes_one_element_whether_or_not_its_first_send_was_replicated() {
+    for is_replicated in [true, false] {
+        let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+        // More than the reply log keeps of another command.
+        let element = "v".repeat(2 << 20);
+        mesh.execute(A, &format!("RPUSH k {element} b"));
+        if !is_replicated {
+            mesh.break_link(A, B);
+        }
+        mesh.start_numbered_attempt(A, Attempt::First, "BLPOP k 0");
+        mesh.deliver();
+        mesh.hand_over(&[B]);
+        let ticket = mesh.start_numbered_attempt(B, Attempt::InDoubt(keyval_types::Generation(1)), "BLPOP k 0");
+        assert!(mesh.blocking_reply(ticket) == Some(popped("k", &element)));
+        assert_eq!(mesh.attempt(B, 2, 0, "BLPOP k 0"), popped("k", "b"));
+    }
 }
 
 #[test]
-fn a_receipt_keeps_its_stored_form() {
-    let mut mesh = TestMesh::chain_of(&[A], 1, 1);
-    mesh.execute(A, "RPUSH k a");
-    mesh.attempt(A, 7, 4, "BRPOPLPUSH k k 0");
-    let mut records = Vec::new();
-    mesh.nodes[&A].store.keyspace(R).expect("a replica").for_each_record(|record| records.push(record.to_change()));
-    let Some(ChangeRef::PutElement(key, value, None)) = records.last().map(ChangeRef::from) else {
-        panic!("{records:?}")
+fn a_pop_leaves_a_mark_for_the_heads_of_0_7_0_which_goes_after_the_upgrade() {
+    let mut mesh = TestMesh::at_level(FeatureLevel::OLDEST_LIVE, (2, 2), unthrottled(), 1).chained(&[A, B]);
+    let marks = |mesh: &TestMesh| {
+        let mut keys = Vec::new();
+        let keyspace = mesh.nodes[&B].store.keyspace(R).expect("a replica");
+        keyspace.for_each_record(|record| keys.push(record.to_change()));
+        keys.iter()
+            .filter(|it| matches!(ChangeRef::from(*it), ChangeRef::PutElement(key, ..) if key == 4_u64.to_be_bytes()))
+            .count()
     };
-    assert_eq!(key, [4, ORIGIN.0, 1, 7].map(u64::to_be_bytes).concat());
-    assert_eq!(value.slice(), [&2_u64.to_be_bytes()[..], &4_u64.to_be_bytes(), b"\xa1\x64Bulk\x41a"].concat());
-}
-
-#[test]
-fn a_pop_that_died_with_its_head_is_fenced_at_the_next() {
-    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     mesh.execute(A, "RPUSH k a");
-    mesh.break_link(A, B);
-    mesh.start_attempt(A, 1, 0, "BLPOP k 0");
-    mesh.hand_over(&[B]);
-    assert_eq!(mesh.recall(B, 1, 0), BlockingReply::NotApplied);
-    assert_eq!(mesh.attempt(B, 1, 0, "BLPOP k 0"), BlockingReply::NotApplied);
-    assert_eq!(mesh.recall(B, 1, 0), BlockingReply::NotApplied);
-    assert_eq!(mesh.attempt(B, 1, 1, "BLPOP k 0"), popped("k", "a"));
-    assert_eq!(mesh.receipts(B), 1);
-}
-
-#[test]
-fn a_result_without_room_is_reported_as_forgotten() {
-    let mut mesh = TestMesh::chain_of(&[A], 1, 1);
-    mesh.execute(A, &format!("RPUSH k {} a b", "v".repeat(MAX_RECEIPT_BYTES)));
-    mesh.attempt(A, 0, 0, "BLPOP k 0");
-    assert_eq!(mesh.recall(A, 0, 0), BlockingReply::Forgotten);
-
-    let newcomer = MAX_RECEIPTS as u64;
-    (1..newcomer).for_each(|client| assert_eq!(mesh.recall(A, client, 0), BlockingReply::NotApplied));
-    assert_eq!(mesh.attempt(A, newcomer, 0, "BLPOP k 0"), popped("k", "a"));
-    assert_eq!(mesh.recall(A, newcomer, 0), BlockingReply::Forgotten);
-    assert_eq!(mesh.receipts(A), MAX_RECEIPTS + 1);
-    mesh.pass_time(2 * RECEIPT_LIFETIME + Duration::from_secs(3));
-    assert_eq!(mesh.receipts(A), 0);
+    assert_eq!(mesh.attempt(A, 1, 0, "BLPOP k 0"), popped("k", "a"));
+    mesh.pass_time(Duration::from_secs(1));
+    assert_eq!(marks(&mesh), 1);
+    mesh.apply(&Command::RaiseFeatureLevel(FeatureLevel::NUMBERED_POPS));
+    mesh.adopt_all();
+    mesh.pass_time(Duration::from_secs(1));
+    assert_eq!(marks(&mesh), 0);
 }

@@ -459,3 +459,25 @@ fn g14_a_replica_that_skipped_epochs_waits_for_a_whole_lease() {
     mesh.adopt(A);
     assert_eq!(mesh.inspect(A).quiet_until, before);
 }
+
+#[test]
+fn a_write_on_its_way_outlasts_consecutive_epochs_and_is_not_sent_again() {
+    for skips_an_epoch in [false, true] {
+        let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+        let repaired = mesh.nodes[&A].store.transfers().writes_repaired;
+        let ticket = mesh.submit(A, "SET k large");
+        for is_adopted in [!skips_an_epoch, true] {
+            mesh.serving(&[A, B]);
+            if is_adopted {
+                mesh.adopt_all();
+            }
+        }
+        // The way back is fast.
+        while mesh.deliver_one(B, A, false) {}
+        mesh.lease_all();
+        mesh.deliver();
+        assert!(mesh.ok(ticket));
+        assert_eq!(mesh.nodes[&A].store.transfers().writes_repaired - repaired, u64::from(skips_an_epoch));
+        mesh.assert_equal(&[A, B]);
+    }
+}

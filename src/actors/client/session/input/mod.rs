@@ -158,7 +158,9 @@ impl Session {
 
     #[inline]
     fn begin_turn(&mut self, now: Now) -> Turn {
-        self.core.pipeline.set_ordering(self.core.connection.ordering(&self.core.node));
+        self.core
+            .pipeline
+            .begin_turn(self.core.connection.ordering(&self.core.node), self.core.worker.routed.is_full());
         self.core.connection.covers_others &= !self.core.pipeline.is_done();
         Turn::new(now, session_ticket(self.core.client.id))
     }

@@ -1,13 +1,12 @@
 //! The head's part in blocking commands such as `BLPOP`. A blocked client is called a *waiter*.
 //!
 //! A client waits in its session. The head only keeps the order of the waiters and wakes them (`waiters`), so it never pops for a client
-//! that has gone. A woken session makes another attempt, which is an ordinary write with a receipt (`receipts`).
+//! that has gone. A woken session makes another attempt, which is an ordinary numbered write.
 //!
 //! - An attempt either ends the command or puts its waiter in line, in one step, so no write in between is missed.
 //! - An attempt does not run while earlier waiters are entitled to all that one of its keys holds.
 //! - Waking is a hint. Whatever loses a waiter, such as a change of head, makes it attempt again.
 
-mod receipts;
 mod waiters;
 
 use std::time::Duration;
@@ -18,11 +17,8 @@ use keyval_engine::commands::{Args, Call, ReplyWriter, Txn, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::request::{BlockingStep, FirstClient, NotApplied, Outcome};
 use keyval_messages::response::Response;
-use keyval_types::{NodeId, Now, RangeId};
+use keyval_types::{FeatureLevel, NodeId, Now, RangeId};
 
-pub(super) use receipts::Purge;
-#[cfg(test)]
-pub(in crate::chain) use receipts::{MAX_RECEIPT_BYTES, MAX_RECEIPTS};
 pub(super) use waiters::Waiters;
 #[cfg(test)]
 pub(in crate::chain) use waiters::{BACKLOG, GRACE, MAX_IN_TURN};
@@ -89,24 +85,16 @@ impl Executor {
             self.execute_with(replication, invocation, reply, ctx, |executor, replication, reply, ctx| {
                 let response;
                 (response, update) = match step {
-                    BlockingStep::Attempt(number) => {
-                        executor.attempt(replication, invocation, (caller, number), command, ctx)?
-                    }
+                    BlockingStep::Attempt(_) => executor.attempt(replication, invocation, caller, command, ctx)?,
                     BlockingStep::Join => executor.join(invocation, (caller, None), command, ctx),
                     BlockingStep::JoinFor(first) => executor.join(invocation, (caller, Some(first)), command, ctx),
-                    BlockingStep::Recall(number) => {
-                        let recalled = executor.ranges[caller.range].receipts(replication).recall(caller, number, ctx);
-                        (Reply::from(recalled).into(), Update::None)
-                    }
+                    BlockingStep::Recall(_) => (errors::uncertain().into(), Update::None),
                     BlockingStep::Await(_) | BlockingStep::Leave => {
                         (known.expect("it was set above").into(), Update::None)
                     }
                 };
                 Ok(respond(reply, response))
             })?;
-        if self.ranges[caller.range].misses_purge() {
-            self.touched.insert(caller.range);
-        }
         match update {
             Update::Join(conditions, role) => self.waiters.join(caller, conditions, role, ctx),
             Update::Leave => self.leave(replication, caller, ctx),
@@ -115,13 +103,13 @@ impl Executor {
         Ok(status)
     }
 
-    /// Tries a blocking command, unless an earlier blocked client has priority. Leaves its changes,
-    /// and the receipt with its result, in the change log.
+    /// Tries a blocking command, unless an earlier blocked client has priority. Leaves its changes
+    /// in the change log.
     fn attempt<'a>(
         &mut self,
         replication: &mut Replication,
         invocation: &Invocation<'_>,
-        (caller, number): (Caller, u64),
+        caller: Caller,
         command: Args<'a>,
         ctx: &mut Context,
     ) -> Result<(Response, Update<'a>), Blocked> {
@@ -129,9 +117,6 @@ impl Executor {
         let Some(call) = Call::new(command).filter(|call| call.may_block()) else {
             return Ok((errors::syntax().into(), Update::None));
         };
-        if self.ranges[range].receipts(replication).is_fenced(caller, number) {
-            return Ok((Reply::from(BlockingReply::NotApplied).into(), Update::None));
-        }
         if let Some(objection) = self.ranges[range].objection(invocation, ctx) {
             return Ok((objection.into(), Update::Leave));
         }
@@ -142,11 +127,13 @@ impl Executor {
             self.run(replication, &Invocation { operation: Operation::Data(call, None), ..*invocation }, reply, ctx)?;
             match take_reply(reply) {
                 Response::Reply(Reply::Null | Reply::NullArray) if !conditions.is_empty() => {}
-                Response::Reply(result) if call.command.writes() && !matches!(result, Reply::Error(_)) => {
-                    let result = self.ranges[range].receipts(replication).keep_result(caller, number, result, ctx);
-                    return Ok((result.into(), Update::Leave));
+                response => {
+                    let may_be_recalled = ctx.shared.env.mesh.feature_level() < FeatureLevel::NUMBERED_POPS;
+                    if may_be_recalled && call.command.writes() && !ctx.shared.change_log().is_empty() {
+                        ctx.shared.change_log().put_missing_receipt_mark();
+                    }
+                    return Ok((response, Update::Leave));
                 }
-                response => return Ok((response, Update::Leave)),
             }
         }
         let is_presumed = self.waiters.is_offered_to_proxy(range, &conditions, &self.ranges[range].keyspace, wall_ms);

@@ -76,7 +76,7 @@ impl RangeData {
     }
 }
 
-/// Whether the fence admits the keys of a request that is no data command. A blocked client may always leave, wait or ask for a result.
+/// Whether the fence admits the keys of a request that is no data command. A blocked client may always leave or wait.
 fn admits_request(fence: Fence<'_>, pending: &PendingRequest, keyspace: &Keyspace) -> bool {
     let arguments = &pending.request.words;
     match pending.kind {

@@ -20,7 +20,6 @@ use keyval_dictionary::groups::RangeLoad;
 use keyval_engine::commands::cross_range::{RangeStep, StepResult};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::request::BlockingStep;
 use keyval_types::{NodeId, RangeId};
 
 pub(crate) use cascade::Cascades;
@@ -30,7 +29,6 @@ pub(crate) use view::GroupView;
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::execute::{Blocked, Handled, Invocation, Operation, require};
-use crate::chain::execution::request::RequestKind;
 use crate::chain::execution::{Executor, RangeData};
 use keyval_replication::Replication;
 
@@ -128,7 +126,7 @@ impl Executor {
 fn uses_keys_together(invocation: &Invocation<'_>) -> bool {
     match invocation.operation {
         Operation::Data(call, _) => call.command.work.is_compound || call.keys().nth(1).is_some(),
-        Operation::Other(pending) if matches!(pending.kind, RequestKind::Blocking(_, BlockingStep::Attempt(_))) => {
+        Operation::Other(pending) if pending.kind.is_attempt() => {
             Call::new(Args(&arg_list(&pending.request.words))).is_some_and(|call| call.keys().count() > 1)
         }
         Operation::Other(_) | Operation::Participant => false,

@@ -271,7 +271,7 @@ impl Locks {
     pub fn keep_rank(&mut self, queue: QueueId, conflict: &Conflict, ctx: &Context) {
         if conflict.claim.access.holder().is_none() {
             self.kept_ranks.insert(queue, conflict.rank);
-            self.kept_until.set(queue, ctx.instant() + ctx.shared.park);
+            self.kept_until.set(queue, ctx.instant() + ctx.shared.hold_time());
         }
     }
 
@@ -320,7 +320,7 @@ impl Locks {
                 return Some(LockEvent::StillLocked(number));
             }
             // Behind a stuck intent, a request times out like any held one. The next check comes just before that.
-            let next_check = check_at + ctx.shared.park / 2;
+            let next_check = check_at + ctx.shared.hold_time() / 2;
             self.lines.checks.set(number, next_check.max(now + MIN_CHECK_INTERVAL));
         }
         None
