@@ -3,7 +3,6 @@
 //! A key of a key group also goes to the head of its slot, which forwards it. So one key's commands share a connection while it moves.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use keyval_client::{Client, ClientError, SlotMap, cluster_addresses};
 use keyval_dispatch::libraries::LOADER_NAME;
@@ -13,6 +12,7 @@ use keyval_types::{Database, Slot};
 
 use super::Failure;
 use super::connection::{Connection, is_transient};
+use super::doubts::Doubts;
 
 /// The outcome of a command.
 #[derive(Debug)]
@@ -38,8 +38,8 @@ pub struct Heads<'a> {
     clients: BTreeMap<String, Client>,
     /// The connections that have selected other databases.
     idle_clients: BTreeMap<Database, BTreeMap<String, Client>>,
-    /// When a command last had an unknown outcome.
-    pub last_uncertain: Option<Instant>,
+    /// The commands that have had an unknown outcome.
+    pub doubts: Doubts,
 }
 
 impl<'a> Heads<'a> {
@@ -63,7 +63,7 @@ impl<'a> Heads<'a> {
             pinned,
             clients,
             idle_clients,
-            last_uncertain: None,
+            doubts: Doubts::default(),
         }
     }
 
@@ -112,8 +112,15 @@ impl<'a> Heads<'a> {
         if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done(_))) {
             self.connection.reset_timeout();
         }
-        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Uncertain(_))) {
-            self.last_uncertain = Some(Instant::now());
+        // A node's last error tells whether its connection was lost.
+        let mut errors = BTreeMap::new();
+        for (address, outcome) in addresses.iter().zip(&outcomes) {
+            if let Outcome::Uncertain(error) = outcome {
+                errors.insert(address, error);
+            }
+        }
+        for error in errors.into_values() {
+            self.doubts.note(error, self.connection.connect_options());
             self.idle_clients.clear();
         }
         outcomes

@@ -18,6 +18,7 @@ pub(super) mod connection;
 mod copying;
 mod database;
 mod digest;
+pub(super) mod doubts;
 mod export_writer;
 mod extract;
 pub(super) mod flushed;

@@ -21,6 +21,7 @@ use super::source::info::Info;
 use super::source::{Scan, strings};
 use super::{Error, Result};
 use crate::backup::connection::{Connection, is_transient};
+use crate::backup::doubts::Doubts;
 use crate::backup::scalars::Blob;
 use crate::mesh_settings;
 use crate::transfer::verify::reading::{Reading, advance_all};
@@ -30,11 +31,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_LIMIT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// The shortest `client.park` that is assumed, which is also its default.
-const MIN_PARK: Duration = Duration::from_millis(1500);
-
-/// A node replies within twice `client.park` and one second. The other second is a margin.
-const SETTLE_MARGIN: Duration = Duration::from_secs(2);
+/// The `client.park` that is assumed if the node does not tell its own.
+const DEFAULT_PARK: Duration = Duration::from_secs(30);
 
 /// How far the clocks of the nodes may differ from each other.
 pub const CLOCK_MARGIN_MS: u64 = 1_000;
@@ -44,8 +42,8 @@ pub struct Target {
     pub skipped: Skipped,
     /// How far the clock of a node may be ahead of ours.
     pub clock_lead_ms: u64,
-    /// How long a command with an unknown outcome may still be applied.
-    pub settle_time: Duration,
+    /// The node's `client.park`.
+    pub park: Duration,
     options: ConnectOptions,
     /// The client addresses of the nodes. The first is in use.
     addresses: Vec<String>,
@@ -75,7 +73,7 @@ impl Target {
         let addresses = [address].into_iter().chain(nodes.into_iter().map(|node| node.client)).collect();
         let park = mesh_settings::value(&mut client, "client.park").and_then(|it| time_text::parse_duration(&it).ok());
         Ok(Self {
-            settle_time: 2 * park.unwrap_or_default().max(MIN_PARK) + SETTLE_MARGIN,
+            park: park.unwrap_or(DEFAULT_PARK),
             selection,
             skipped: Skipped::default(),
             clock_lead_ms,
@@ -224,14 +222,13 @@ impl Target {
 
     /// Sends a write that may be repeated. When this returns, no earlier attempt can be applied any more.
     pub fn write(&mut self, database: Database, arguments: &[impl AsRef<[u8]>]) -> Result<()> {
-        let mut attempts = 0;
+        let mut doubts = Doubts::default();
+        let options = self.options.clone();
         self.retry(database, |client| {
-            attempts += 1;
-            client.send(&command(arguments)).and_then(|()| receive(client))
+            let reply = client.send(&command(arguments)).and_then(|()| receive(client));
+            reply.inspect_err(|error| doubts.note(error, &options))
         })?;
-        if attempts > 1 {
-            thread::sleep(self.settle_time); // deliberate delay: see `Target::settle_time`
-        }
+        thread::sleep(doubts.time_left(self.park)); // deliberate delay: see `Doubts`
         Ok(())
     }
 

@@ -178,7 +178,7 @@ fn join(heads: &mut Heads<'_>, key: &Key, step: usize) -> Result<Merge, Failure>
     let outcome = loop {
         let start = Instant::now();
         let answer = ask(heads, &call)?.remove(0);
-        let was_uncertain = heads.last_uncertain.is_some_and(|at| at >= start);
+        let was_uncertain = heads.doubts.last.is_some_and(|at| at >= start);
         match answer {
             Ok(Reply::Simple(word)) => match &word[..] {
                 "more" => {}

@@ -98,7 +98,7 @@ impl<'a> Follower<'a> {
 
     /// Waits until no command with an unknown outcome can still be applied.
     pub fn settle(&mut self) {
-        settle(&mut self.writer, self.target.settle_time);
+        settle(&mut self.writer, self.target.park);
     }
 
     /// Looks up the source's primaries, asking first the servers that the replication connections are attached to.
@@ -131,8 +131,6 @@ impl<'a> Follower<'a> {
     }
 }
 
-pub fn settle(writer: &mut Writer<'_>, settle_time: Duration) {
-    if let Some(time) = writer.heads().last_uncertain.take() {
-        thread::sleep(settle_time.saturating_sub(time.elapsed())); // deliberate delay: see `Target::settle_time`
-    }
+pub fn settle(writer: &mut Writer<'_>, park: Duration) {
+    thread::sleep(writer.heads().doubts.time_left(park)); // deliberate delay: see `Doubts`
 }

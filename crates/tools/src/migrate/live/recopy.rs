@@ -18,7 +18,7 @@ impl Follower<'_> {
     /// Copies the stale keys from the source. This is put off while the source is unavailable, or while a command with an unknown
     /// outcome could still overwrite a copy.
     pub fn recopy(&mut self) -> Result<()> {
-        if self.writer.heads().last_uncertain.is_some_and(|time| time.elapsed() < self.target.settle_time) {
+        if !self.writer.heads().doubts.time_left(self.target.park).is_zero() {
             return Ok(());
         }
         match self.recopy_all() {

@@ -55,7 +55,7 @@ impl Follower<'_> {
         let (counts, result) = Loader::new(options, &mut observer).load(&mut reader, &mut writer);
         observer.progress(size, counts.keys);
         result.map_err(failure)?;
-        settle(&mut writer, self.target.settle_time);
+        settle(&mut writer, self.target.park);
         refusal.take().map_or(Ok(()), Err)
     }
 }
