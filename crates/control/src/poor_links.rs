@@ -65,19 +65,6 @@ impl PoorLinks {
         self.running.iter().any(|node| self.reaches_majority(*node, false))
     }
 
-    /// Whether the link between two nodes is unusable, and that is no general trouble.
-    pub fn is_unusable(&self, one: NodeId, other: NodeId) -> bool {
-        self.links.get(&link(one, other)).is_some_and(|symptom| !is_usable(*symptom)) && self.has_sound_majority()
-    }
-
-    /// The round trip that was reported for a late or slow link, in milliseconds.
-    pub(crate) fn round_trip_ms(&self, one: NodeId, other: NodeId) -> Option<u32> {
-        match self.links.get(&link(one, other))? {
-            Some(LinkSymptom::Late(milliseconds) | LinkSymptom::Slow(milliseconds)) => Some(*milliseconds),
-            _ => None,
-        }
-    }
-
     /// Whether a node is cut off from the sound majority.
     pub fn is_isolated(&self, node: NodeId) -> bool {
         self.is_outsider(node, false)
@@ -137,14 +124,14 @@ mod tests {
     fn two_nodes_that_accuse_each_other_are_not_isolated() {
         let links = mesh(3, LinkSymptom::Unanswered, &[(1, 2)]);
         assert!(isolated(&links).is_empty());
-        assert!(links.is_unusable(NodeId(2), NodeId(1)));
+        assert!(links.has_sound_majority());
     }
 
     #[test]
     fn nobody_is_at_fault_if_all_links_are_bad() {
         let links = mesh(3, LinkSymptom::Late(900), &[(1, 2), (1, 3), (2, 3)]);
         assert!(isolated(&links).is_empty());
-        assert!(!links.is_unusable(NodeId(1), NodeId(2)) && !links.is_slow(NodeId(1)));
+        assert!(!links.has_sound_majority() && !links.is_slow(NodeId(1)));
     }
 
     #[test]

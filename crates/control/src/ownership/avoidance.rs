@@ -8,39 +8,30 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_types::NodeId;
 
+use super::fitness::{Fitness, FitnessTable};
 use crate::placement::{Drone, count_domains};
-use crate::poor_links::{Link, PoorLinks, is_usable, link};
+use crate::poor_links::{Link, link};
 use keyval_dictionary::Dictionary;
 
-/// What a plan avoids, besides the drones that are not eligible.
+/// The part of the fitness table that a plan depends on, besides the eligible drones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Avoidance {
     unusable: BTreeSet<Link>,
     /// The unusable links, the slow ones, and those that have failed lately.
     poor: BTreeSet<Link>,
-    /// The nodes that should head no range.
-    unreliable: BTreeSet<NodeId>,
+    /// The nodes that are not sound as heads.
+    heads: BTreeMap<NodeId, Fitness>,
 }
 
 impl Avoidance {
-    /// The links `on_probation` are avoided like slow ones.
-    pub fn new(links: &PoorLinks, on_probation: BTreeSet<Link>, unreliable: BTreeSet<NodeId>) -> Self {
-        let mut avoidance = Self { unusable: BTreeSet::new(), poor: on_probation, unreliable };
-        for (link, is_usable) in Self::poor_links(links) {
-            avoidance.poor.insert(link);
-            avoidance.unusable.extend((!is_usable).then_some(link));
+    pub fn new(table: &FitnessTable) -> Self {
+        let links_from = |least| table.links().filter(|(_, link)| link.plan >= least).map(|(link, _)| link).collect();
+        let heads = table.nodes().map(|(node, fitness)| (node, fitness.head));
+        Self {
+            unusable: links_from(Fitness::CutOff),
+            poor: links_from(Fitness::Slow),
+            heads: heads.filter(|(_, head)| *head != Fitness::Sound).collect(),
         }
-        avoidance
-    }
-
-    /// The links to avoid, each with whether it is usable. Those of a node that is at fault are left
-    /// out, so that it does not push the heads off the nodes at their other ends.
-    pub fn poor_links(links: &PoorLinks) -> impl Iterator<Item = (Link, bool)> {
-        let all = links.iter().filter(|_| links.has_sound_majority());
-        all.map(|(link, symptom)| (link, is_usable(symptom))).filter(|((one, other), is_usable)| {
-            let is_excused = |node| if *is_usable { links.is_slow(node) } else { links.is_isolated(node) };
-            !is_excused(*one) && !is_excused(*other)
-        })
     }
 
     /// Whether some nodes cannot reach this one.
@@ -59,7 +50,7 @@ impl Avoidance {
 
     /// Whether the node should head no range.
     pub fn is_unreliable(&self, node: NodeId) -> bool {
-        self.unreliable.contains(&node)
+        self.heads.contains_key(&node)
     }
 
     /// Changes each range's planned replicas so that they reach each other, and puts the best head first.
@@ -100,11 +91,10 @@ impl Avoidance {
     }
 
     fn put_head_first(&self, replicas: &mut [NodeId], current_head: Option<NodeId>) {
-        let drawbacks =
-            |node: NodeId| (degree(&self.unusable, node), self.unreliable.contains(&node), degree(&self.poor, node));
+        let drawbacks = |node: NodeId| (degree(&self.unusable, node), self.heads.get(&node), degree(&self.poor, node));
         let Some(planned_head) = replicas.first().copied() else { return };
         // Of equal replicas, the planned head is preferred, unless it has drawbacks and would have to take over.
-        let preferred = if drawbacks(planned_head) == (0, false, 0) { Some(planned_head) } else { current_head };
+        let preferred = if drawbacks(planned_head) == (0, None, 0) { Some(planned_head) } else { current_head };
         let best = (0..replicas.len()).min_by_key(|at| (drawbacks(replicas[*at]), Some(replicas[*at]) != preferred));
         replicas[..=best.expect("there is a replica")].rotate_right(1);
     }

@@ -30,14 +30,14 @@ impl Ownership {
 
 impl LeaderState {
     /// The command that creates the wanted range and the missing ones before it, on drones that are up.
-    pub(super) fn create_ranges(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
+    pub(super) fn create_ranges(&self, dictionary: &Dictionary) -> Option<Command> {
         let last_group = dictionary.groups().groups().last().map(|group| group.range);
         let last = self.wanted_range.max(last_group).filter(|range| dictionary.can_create(*range))?;
         let is_up = |drone: &Drone| {
             !self.restarting.contains(drone.node)
                 && dictionary.member(drone.node).is_some_and(|member| self.liveness.can_take_ranges(dictionary, member))
         };
-        let drones: Vec<Drone> = self.eligible(now, dictionary, None).into_iter().filter(is_up).collect();
+        let drones: Vec<Drone> = self.eligible(dictionary, None).into_iter().filter(is_up).collect();
         if drones.is_empty() {
             return None;
         }

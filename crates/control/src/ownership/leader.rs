@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use crate::election::Proposed;
 use crate::placement::Drone;
-use crate::poor_links::Link;
 use keyval_dictionary::Dictionary;
 use keyval_dictionary::Published;
 use keyval_dictionary::groups::GroupChange;
@@ -21,6 +20,7 @@ use keyval_types::{Incarnation, Instant, NodeId, RangeId, ShardId, Term};
 
 use super::Effect;
 use super::allowed_regroups::AllowedRegroups;
+use super::fitness::Examiner;
 use super::forecast::Forecaster;
 use super::layout::{is_at, next_merge, next_worker_change};
 use super::leadership::Leadership;
@@ -30,7 +30,6 @@ use super::node_changes::NodeChange;
 use super::pacing::{HandOverRounds, Pacer};
 use super::pending_steps::{Join, PendingSteps, QueryKind, promotes};
 use super::plan::Plan;
-use super::probation::Probations;
 use super::progress::{MoveProgress, Waits};
 use super::proposals::ProposalSlot;
 use super::regrouping::{Regrouper, SealState};
@@ -68,10 +67,8 @@ pub(super) struct LeaderState {
     pub term: Term,
     /// Which nodes are reachable and healthy.
     pub liveness: Liveness,
-    /// Which nodes have failed lately.
-    pub probations: Probations<NodeId>,
-    /// Which links have failed lately, between nodes that were well.
-    pub link_probations: Probations<Link>,
+    /// Computes the fitness of the nodes and links.
+    pub examiner: Examiner,
     /// Whether another voter should command.
     leadership: Leadership,
     /// What replicas have reported about their ranges.
@@ -147,13 +144,12 @@ impl Loading {
 }
 
 impl LeaderState {
-    pub fn new(me: NodeIncarnation, term: Term, pacer: Pacer, now: Instant) -> Self {
+    pub fn new(me: NodeIncarnation, term: Term, pacer: Pacer, examiner: Examiner, now: Instant) -> Self {
         Self {
             me: me.node,
             term,
             liveness: Liveness::new(me),
-            probations: Probations::default(),
-            link_probations: Probations::default(),
+            examiner,
             leadership: Leadership::default(),
             reports: ReplicaReports::default(),
             requests: PendingRequests::default(),
@@ -234,11 +230,10 @@ impl LeaderState {
             slot.time_out(now, timing.voter_timeout(), beat);
         }
         self.liveness.on_roster(now, dictionary);
-        self.liveness.review_problems(now, dictionary);
-        if self.review_probations(now, dictionary) | self.review_link_probations(now, dictionary) {
-            self.settled = false;
-        }
-        let successor = self.leadership.successor(now, self.me, published, &self.liveness);
+        let fitness = self.examiner.review(now, published, &self.liveness, &self.restarting);
+        self.settled &= fitness == self.liveness.fitness;
+        let successor = self.leadership.successor(now, self.me, published, &fitness);
+        self.liveness.fitness = fitness;
         effects.extend(successor.map(|to| Effect::StepDown { to: Some(to) }));
         let is_idle = self.nodes.is_idle() && dictionary.version >= self.nodes.wait_for;
         self.requests.answer(now, dictionary, &self.liveness, is_idle, effects);
@@ -268,7 +263,7 @@ impl LeaderState {
         let has_settled = self.spread_since.is_some_and(|since| now.since(since) >= settling);
         let ends_urgency = has_settled && dictionary.is_spreading_urgently();
         let proposal = proposal
-            .or_else(|| self.create_ranges(now, dictionary).map(Proposal::from))
+            .or_else(|| self.create_ranges(dictionary).map(Proposal::from))
             .or_else(|| self.record_workers(dictionary))
             .or_else(|| ends_urgency.then(|| GroupChange::EndUrgency.to_proposal()))
             .or_else(|| self.forecaster.spread().map(|change| change.to_proposal()));
@@ -434,12 +429,12 @@ impl LeaderState {
         eligible: &'a [Drone],
         healthy: &'a [(NodeId, Incarnation)],
     ) -> StepContext<'a> {
-        let Self { liveness, probations, reports, regrouper, target, room, restarting, .. } = self;
+        let Self { liveness, reports, regrouper, target, room, restarting, .. } = self;
         StepContext {
             now,
             dictionary,
             liveness,
-            probations,
+            fitness: &liveness.fitness,
             reports,
             regrouper,
             target,

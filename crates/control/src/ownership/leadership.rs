@@ -10,7 +10,7 @@ use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Member, Role};
 use keyval_types::{Instant, NodeId};
 
-use super::liveness::Liveness;
+use super::fitness::{Fitness, FitnessTable};
 use crate::heartbeat::{SMALL_MESH, reconnect_time};
 use keyval_dictionary::Dictionary;
 use keyval_dictionary::Published;
@@ -25,7 +25,7 @@ struct Drawbacks {
     /// The links that are reported as unusable. The doubts about a node that often stalls come and go, and would hide these.
     unusable_links: usize,
     doubted_links: usize,
-    is_slow: bool,
+    fitness: Fitness,
 }
 
 /// Watches whether another voter would be the better commander.
@@ -48,15 +48,15 @@ impl Leadership {
         now: Instant,
         me: NodeId,
         published: &Published,
-        liveness: &Liveness,
+        table: &FitnessTable,
     ) -> Option<NodeId> {
         let dictionary = &published.dictionary;
         // In a large mesh the nodes watch different links, so their doubts cannot be compared.
         if dictionary.roster.len() > SMALL_MESH || planted::is(Bug::CommanderStays) {
             return None;
         }
-        self.note_absent_nodes(now, me, dictionary, liveness);
-        let Some(better) = self.better_voter(me, published, liveness) else {
+        self.note_absent_nodes(now, me, dictionary, table);
+        let Some(better) = self.better_voter(me, published, table) else {
             self.outdone_since = None;
             self.asked.clear();
             return None;
@@ -78,40 +78,36 @@ impl Leadership {
         Some(better)
     }
 
-    fn note_absent_nodes(&mut self, now: Instant, me: NodeId, dictionary: &Dictionary, liveness: &Liveness) {
+    fn note_absent_nodes(&mut self, now: Instant, me: NodeId, dictionary: &Dictionary, table: &FitnessTable) {
         // A node whose answers are only late is not reconnecting, nor is one whose link is reported as broken.
-        let links = liveness.links();
         let is_unreached = |node: NodeId| {
-            liveness.is_doubted(me, node) && links.round_trip_ms(me, node).is_none() && !links.is_unusable(me, node)
+            let link = table.link(me, node);
+            table.is_doubted(me, node) && link.round_trip_ms.is_none() && link.commander == Fitness::Sound
         };
         self.absent.retain(|node, until| now < *until && is_unreached(*node));
         let nodes = || dictionary.roster.keys().copied();
-        let is_absent = |node: &NodeId| nodes().all(|other| other == *node || liveness.is_doubted(other, *node));
+        let is_absent = |node: &NodeId| nodes().all(|other| other == *node || table.is_doubted(other, *node));
         let until = now + reconnect_time(&dictionary.settings.timing);
         self.absent.extend(nodes().filter(|node| *node != me).filter(is_absent).map(|node| (node, until)));
     }
 
-    fn better_voter(&self, me: NodeId, published: &Published, liveness: &Liveness) -> Option<NodeId> {
+    fn better_voter(&self, me: NodeId, published: &Published, table: &FitnessTable) -> Option<NodeId> {
         let dictionary = &published.dictionary;
         let drawbacks = |node: NodeId| {
             let others = || dictionary.roster.keys().copied().filter(move |other| *other != node);
-            let is_doubted = |other: &NodeId| !self.absent.contains_key(other) && liveness.is_doubted(node, *other);
+            let is_doubted = |other: &NodeId| !self.absent.contains_key(other) && table.is_doubted(node, *other);
             Drawbacks {
-                unusable_links: others().filter(|other| liveness.links().is_unusable(node, *other)).count(),
+                unusable_links: others().filter(|other| table.link(node, *other).commander != Fitness::Sound).count(),
                 doubted_links: others().filter(is_doubted).count(),
-                is_slow: liveness.is_slow(node),
+                fitness: table.node(node).commander,
             }
         };
-        let mut own = drawbacks(me);
-        // If every majority needs this node, commits wait for its disk whoever commands, and so does the election.
-        if !has_majority_without(me, published, liveness) {
-            own.is_slow = liveness.links().is_slow(me);
-        }
+        let own = drawbacks(me);
         if own == Drawbacks::default() {
             return None;
         }
         let Membership { voters, learners, .. } = &published.seats;
-        let is_alive = |member: &Member| liveness.is_confirmed_alive(member.node.id, member.node.incarnation);
+        let is_alive = |member: &Member| table.node(member.node.id).commander != Fitness::Down;
         // Only a learner can take over if the other voters are silent or witnesses.
         let others = || voters.iter().filter(|voter| **voter != me).filter_map(|voter| dictionary.member(*voter));
         let needs_learner = others().all(|member| member.node.role == Role::Witness || !is_alive(member))
@@ -124,17 +120,10 @@ impl Leadership {
             node.role == Role::Drone && stays && is_present
         });
         let better = candidates.map(|member| member.node.id).filter(|node| drawbacks(*node) < own);
-        let links = liveness.links();
         // A hand-over has one failure timeout, so it is likelier to succeed over the faster link.
         better.min_by_key(|node| {
-            (self.asked.contains(node), links.is_unusable(me, *node), drawbacks(*node), links.round_trip_ms(me, *node))
+            let link = table.link(me, *node);
+            (self.asked.contains(node), link.commander, drawbacks(*node), link.round_trip_ms)
         })
     }
-}
-
-fn has_majority_without(me: NodeId, published: &Published, liveness: &Liveness) -> bool {
-    let voters = &published.seats.voters;
-    let others = voters.iter().filter(|voter| **voter != me).filter_map(|voter| published.dictionary.member(*voter));
-    others.filter(|member| liveness.is_confirmed_alive(member.node.id, member.node.incarnation)).count()
-        > voters.len() / 2
 }

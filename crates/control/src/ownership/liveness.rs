@@ -1,21 +1,15 @@
-//! The commander's view of which nodes are reachable and healthy, built from the failure detector's reports since its election.
+//! The commander's view of which nodes are reachable, built from the failure detector's reports since its election.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::poor_links::{Link, PoorLinks};
 use keyval_dictionary::Dictionary;
-use keyval_dictionary::incidents::evidence::ISOLATED;
 use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, Member, MemberState, Replica, Role};
-use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
+use keyval_types::{Incarnation, Instant, NodeId, Version};
 
+use super::fitness::{Fault, Fitness, FitnessTable};
 use super::reports::NodeIncarnation;
-use super::slow_disks::SlowDisks;
-
-/// For how many failure timeouts two nodes that were partitioned are kept out of a common chain. Each failed attempt blocks the
-/// ranges involved for about two failure timeouts.
-const PARTITION_MEMORY_TIMEOUTS: u32 = 120;
 
 /// The failure detector's reports during one term.
 #[derive(Debug)]
@@ -28,37 +22,14 @@ pub(super) struct Liveness {
     statuses: BTreeMap<NodeId, NodeStatus>,
     /// The newest incarnation of each node that was silent for so long that it must have stopped serving (G24). This is final.
     expired: BTreeMap<NodeId, Incarnation>,
-    /// Pairs of reachable nodes of which one cannot reach the other, lower id first.
-    partitions: BTreeMap<(NodeId, NodeId), Partition>,
-    /// The nodes that report problems of their own.
-    unhealthy: BTreeMap<NodeId, Unhealthy>,
     /// The problems in each node's last heartbeat.
     problems: BTreeMap<NodeId, Vec<HealthProblem>>,
-    /// What those mean for the links, as of the last [`Liveness::review_problems`].
-    links: PoorLinks,
-    /// What they mean for the disks.
-    disks: SlowDisks,
-    /// For each node, the peers whose links to it were in doubt at its last heartbeat.
-    doubts: BTreeMap<NodeId, Vec<NodeId>>,
+    /// The incarnation that sent that heartbeat.
+    reporters: BTreeMap<NodeId, Incarnation>,
     /// For the nodes that report it, the newest dictionary version whose replicas each has indexed.
     indexed: BTreeMap<NodeId, Version>,
-}
-
-#[derive(Debug)]
-struct Unhealthy {
-    incarnation: Incarnation,
-    archive_failed: bool,
-}
-
-/// Reports that one node cannot reach another. One report proves nothing: a node that wakes from a pause suspects all its peers.
-#[derive(Debug)]
-struct Partition {
-    first: Instant,
-    last: Instant,
-    /// The reports have continued for half a failure timeout.
-    proven: bool,
-    /// When the partition was last confirmed while both nodes had been reachable for a while.
-    lasting: Option<Instant>,
+    /// The verdicts of the last review.
+    pub fitness: FitnessTable,
 }
 
 /// Why a node is suspected.
@@ -88,13 +59,10 @@ impl Liveness {
             listed: BTreeMap::new(),
             statuses: BTreeMap::new(),
             expired: BTreeMap::new(),
-            partitions: BTreeMap::new(),
-            unhealthy: BTreeMap::new(),
             problems: BTreeMap::new(),
-            links: PoorLinks::default(),
-            disks: SlowDisks::default(),
-            doubts: BTreeMap::new(),
+            reporters: BTreeMap::new(),
             indexed: BTreeMap::new(),
+            fitness: FitnessTable::default(),
         }
     }
 
@@ -113,12 +81,17 @@ impl Liveness {
     /// Records the problems that a node reports in its heartbeats.
     pub fn on_problems(&mut self, node: NodeId, incarnation: Incarnation, problems: &[HealthProblem]) {
         self.problems.insert(node, problems.to_vec());
-        if !problems.iter().any(HealthProblem::is_own_fault) {
-            self.unhealthy.remove(&node);
-        } else {
-            let archive_failed = problems.contains(&HealthProblem::ArchiveFailed);
-            self.unhealthy.insert(node, Unhealthy { incarnation, archive_failed });
-        }
+        self.reporters.insert(node, incarnation);
+    }
+
+    pub fn problems(&self) -> &BTreeMap<NodeId, Vec<HealthProblem>> {
+        &self.problems
+    }
+
+    /// The problems that a member's current incarnation reports.
+    pub fn problems_of(&self, member: &Member) -> &[HealthProblem] {
+        let is_current = self.reporters.get(&member.node.id) == Some(&member.node.incarnation);
+        if is_current { &self.problems[&member.node.id] } else { &[] }
     }
 
     /// Whether a draining node runs, and has clients whose commands are not settled yet.
@@ -137,16 +110,6 @@ impl Liveness {
         self.indexed.get(&node).is_some_and(|version| *version < chain.changed)
     }
 
-    /// Whether a node has asked to be relieved of its ranges, because its archive takes no writes.
-    pub fn has_failed_archive(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.unhealthy.get(&node).is_some_and(|it| it.incarnation == incarnation && it.archive_failed)
-    }
-
-    /// Whether a node reports no problem.
-    pub fn is_healthy(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.unhealthy.get(&node).is_none_or(|it| it.incarnation != incarnation)
-    }
-
     pub fn on_suspect(&mut self, now: Instant, node: NodeId, incarnation: Incarnation, failure: FailureReport) {
         self.record(now, node, incarnation, Some(failure));
     }
@@ -160,105 +123,9 @@ impl Liveness {
         *expired = incarnation.max(*expired);
     }
 
-    /// Records that one reachable node cannot reach another. The partition counts once reports span half a failure timeout.
-    pub fn on_partition(&mut self, now: Instant, one: NodeId, other: NodeId, lasting: bool, timing: &Timing) {
-        let pair = (one.min(other), one.max(other));
-        let begun = Partition { first: now, last: now, proven: false, lasting: None };
-        let partition = self.partitions.entry(pair).or_insert(begun);
-        // Reports repeat every failure timeout, so a longer gap starts a new series.
-        if now.since(partition.last) > timing.failure_timeout * 2 {
-            *partition = Partition { first: now, last: now, proven: false, lasting: partition.lasting };
-        }
-        partition.last = now;
-        partition.proven |= now.since(partition.first) >= timing.failure_timeout / 2;
-        if partition.proven && lasting {
-            partition.lasting = Some(now);
-        }
-    }
-
-    /// Derives the bad links and the slow disks of reachable nodes from their reports.
-    pub fn review_problems(&mut self, now: Instant, dictionary: &Dictionary) {
-        let nodes = dictionary.roster.values().map(|member| &member.node);
-        let running = nodes.filter(|node| self.is_reachable(dictionary, node.id, node.incarnation));
-        self.links = PoorLinks::new(dictionary, &self.problems, running.map(|node| node.id).collect());
-
-        let drones = dictionary.drones().map(|member| &member.node);
-        let drones = drones.filter(|node| self.is_reachable(dictionary, node.id, node.incarnation));
-        let reports: Vec<_> =
-            drones.map(|node| (node.id, self.problems.get(&node.id).map(Vec::as_slice).unwrap_or_default())).collect();
-        self.disks.review(now, &reports, &dictionary.settings.timing);
-    }
-
-    pub fn disks(&self) -> &SlowDisks {
-        &self.disks
-    }
-
-    /// Whether a node's links or its disk are far slower than those of the others.
-    pub fn is_slow(&self, node: NodeId) -> bool {
-        self.links.is_slow(node) || self.disks.is_slow(node)
-    }
-
-    /// The pairs of nodes that are partitioned from each other now.
-    pub fn partitions(&self, now: Instant, timing: &Timing) -> impl Iterator<Item = Link> {
-        self.partitions.keys().copied().filter(move |(one, other)| self.are_partitioned(now, *one, *other, timing))
-    }
-
-    pub fn links(&self) -> &PoorLinks {
-        &self.links
-    }
-
-    /// Why an isolated node can hold no ranges. None for any other node.
-    pub fn isolation(&self, node: NodeId) -> Option<String> {
-        self.links.is_isolated(node).then(|| match self.links.symptom_of(node) {
-            Some(symptom) => format!("{ISOLATED}: {symptom}"),
-            None => ISOLATED.to_owned(),
-        })
-    }
-
-    pub fn on_doubts(&mut self, node: NodeId, peers: Vec<NodeId>) {
-        self.doubts.insert(node, peers);
-    }
-
-    /// Whether a link is in doubt at either end. The last report of a silent node is outdated, so
-    /// nothing speaks for a link between two of those.
-    pub fn is_doubted(&self, one: NodeId, other: NodeId) -> bool {
-        let doubts = |by: NodeId, about: NodeId| {
-            let status = self.statuses.get(&by)?;
-            let is_heard = status.failure.as_ref().is_none_or(|failure| failure.reachable);
-            is_heard.then(|| self.doubts.get(&by).is_some_and(|peers| peers.contains(&about)))
-        };
-        match (doubts(one, other), doubts(other, one)) {
-            (None, None) => true,
-            (first, second) => first == Some(true) || second == Some(true),
-        }
-    }
-
-    /// How many links of a node are in doubt.
-    pub fn doubted_links(&self, dictionary: &Dictionary, node: NodeId) -> usize {
-        dictionary.roster.keys().filter(|other| **other != node && self.is_doubted(node, **other)).count()
-    }
-
-    /// Forgets all partitions, because an operator has asked for a rebalance.
-    pub fn forget_partitions(&mut self) {
-        self.partitions.clear();
-    }
-
-    /// Whether two nodes are currently partitioned from each other.
-    pub fn are_partitioned(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
-        let fresh = |partition: &Partition| partition.proven && now.since(partition.last) < timing.failure_timeout * 3;
-        self.links.is_unusable(one, other) || self.partitions.get(&(one.min(other), one.max(other))).is_some_and(fresh)
-    }
-
-    /// Whether two nodes are partitioned, or were so for long within the last `PARTITION_MEMORY_TIMEOUTS` failure timeouts.
-    pub fn were_partitioned(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
-        self.are_partitioned(now, one, other, timing) || self.is_partition_lasting(now, one, other, timing)
-    }
-
-    /// Whether two nodes have lately been apart for longer than their connections take to recover.
-    pub fn is_partition_lasting(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
-        let span = timing.failure_timeout * PARTITION_MEMORY_TIMEOUTS;
-        let lately = |partition: &Partition| partition.lasting.is_some_and(|at| now.since(at) < span);
-        self.links.is_unusable(one, other) || self.partitions.get(&(one.min(other), one.max(other))).is_some_and(lately)
+    /// Whether a node's heartbeats arrive, even if it is suspected for another reason.
+    pub fn is_heard(&self, node: NodeId) -> bool {
+        self.statuses.get(&node).is_some_and(|status| status.failure.as_ref().is_none_or(|failure| failure.reachable))
     }
 
     /// Records a report, unless a later incarnation of the node has been seen.
@@ -326,33 +193,37 @@ impl Liveness {
         self.is_confirmed_alive(node, incarnation) || standing != Some(MemberState::Suspect)
     }
 
-    /// The incarnations that are reachable and can archive, in order. Empty while any two nodes may not reach each other.
+    /// The incarnations that are reachable and have no fault, in order. Empty while any two nodes cannot replicate to each other.
     pub fn healthy(&self, dictionary: &Dictionary) -> Vec<(NodeId, Incarnation)> {
-        let incarnations = dictionary.roster.values().map(|member| (member.node.id, member.node.incarnation));
-        let incarnations = incarnations.filter(|(node, incarnation)| {
-            !self.has_failed_archive(*node, *incarnation) && !self.disks.blocks_writes(*node)
-        });
-        let are_links_sound = self.partitions.is_empty() && self.links.iter().next().is_none();
-        incarnations
-            .filter(|(node, incarnation)| are_links_sound && self.is_reachable(dictionary, *node, *incarnation))
-            .collect()
+        if self.fitness.links().any(|(_, link)| link.chain >= Fitness::CutOff) {
+            return Vec::new();
+        }
+        let is_healthy = |(node, incarnation): &(NodeId, Incarnation)| {
+            self.fitness.node(*node).fault.is_none() && self.is_reachable(dictionary, *node, *incarnation)
+        };
+        dictionary.roster.values().map(|member| (member.node.id, member.node.incarnation)).filter(is_healthy).collect()
     }
 
     pub fn is_replica_reachable(&self, dictionary: &Dictionary, replica: &Replica) -> bool {
         self.is_reachable(dictionary, replica.node, replica.incarnation)
     }
 
-    /// Whether a node can be assigned ranges: it is a reachable drone that can archive. This commander's own reports override the
-    /// roster, so that ranges are not moved off a node that has just returned.
-    pub fn can_take_ranges(&self, dictionary: &Dictionary, member: &Member) -> bool {
+    /// Whether a member is reachable and has been heard from. This commander's own reports override the roster, so that ranges are
+    /// not moved off a node that has just returned.
+    pub fn is_up(&self, dictionary: &Dictionary, member: &Member) -> bool {
         let node = &member.node;
         let stands = match member.standing {
             MemberState::Up | MemberState::Draining => true,
             MemberState::Joining | MemberState::Suspect => self.is_confirmed_alive(node.id, node.incarnation),
         };
-        let can_archive = !self.has_failed_archive(node.id, node.incarnation);
-        let is_reachable = self.is_reachable(dictionary, node.id, node.incarnation) && !self.links.is_isolated(node.id);
-        node.role == Role::Drone && stands && can_archive && is_reachable
+        stands && self.is_reachable(dictionary, node.id, node.incarnation)
+    }
+
+    /// Whether a node can be assigned ranges now.
+    pub fn can_take_ranges(&self, dictionary: &Dictionary, member: &Member) -> bool {
+        member.node.role == Role::Drone
+            && self.is_up(dictionary, member)
+            && self.fitness.node(member.node.id).replica != Fitness::CutOff
     }
 
     /// Whether an incarnation was silent for long enough to be declared dead (G24), regardless of later incarnations.
@@ -367,11 +238,11 @@ impl Liveness {
             return Some((MemberState::Suspect, evidence.into()));
         }
         // Sentinel and cluster clients leave a suspect node. So one that keeps a last copy stays up.
-        if let Some(evidence) = self.isolation(node.id)
+        if let Some(fault @ Fault::Isolated(_)) = self.fitness.node(node.id).fault
             && !dictionary.is_in_any_chain(node.id, node.incarnation)
             && node.id != self.me.node
         {
-            return Some((MemberState::Suspect, evidence));
+            return Some((MemberState::Suspect, fault.to_string()));
         }
         let alive = if member.drains {
             (MemberState::Draining, "a drain was requested".into())
@@ -425,11 +296,8 @@ impl Liveness {
     pub fn forget_removed(&mut self, dictionary: &Dictionary) {
         self.statuses.retain(|node, _| dictionary.roster.contains_key(node));
         self.expired.retain(|node, _| dictionary.roster.contains_key(node));
-        self.unhealthy.retain(|node, _| dictionary.roster.contains_key(node));
+        self.reporters.retain(|node, _| dictionary.roster.contains_key(node));
         self.problems.retain(|node, _| dictionary.roster.contains_key(node));
-        self.doubts.retain(|node, _| dictionary.roster.contains_key(node));
-        let known = |node: &NodeId| dictionary.roster.contains_key(node);
-        self.partitions.retain(|(one, other), _| known(one) && known(other));
     }
 
     fn status(&self, node: NodeId, incarnation: Incarnation) -> Option<&NodeStatus> {

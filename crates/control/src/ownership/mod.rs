@@ -20,7 +20,7 @@
 //! |---|---|
 //! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
 //! | `plan`, `homes`, `head_sharing`, `avoidance` | the target replicas of each range |
-//! | `probation`, `leadership` | how long a node that has failed waits, and when another voter should command |
+//! | `fitness`, `leadership` | the verdict on each node and link, and when another voter should command |
 //! | `layout`, `allowed_regroups` | the target of each shard, and which split or merge when |
 //! | `forecast`, `room` | what follows from the nodes' loads: when to spread, and which repairs fit |
 //! | `steps`, `settled` | the next step for one shard, and a cache of the shards that need none |
@@ -41,6 +41,7 @@ mod config;
 mod contract;
 mod databases;
 mod drain;
+mod fitness;
 mod forecast;
 mod forwarding;
 mod head_sharing;
@@ -55,7 +56,6 @@ mod orders;
 mod pacing;
 mod pending_steps;
 mod plan;
-mod probation;
 mod progress;
 mod proposals;
 mod regrouping;
@@ -67,7 +67,6 @@ mod scripts;
 mod settings;
 mod settled;
 mod shard_messages;
-mod slow_disks;
 mod steps;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -95,6 +94,7 @@ use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, ShardId, Stamp,
 
 pub use contract::{Effect, Input, OrderError};
 pub(crate) use drain::describe_moves;
+use fitness::Examiner;
 use forecast::{Forecaster, LoadReports};
 use forwarding::OrderForwarder;
 pub(crate) use layout::needs_regroup;
@@ -104,7 +104,6 @@ use liveness::FailureReport;
 pub(crate) use orders::may_step_down;
 use pacing::Pacer;
 pub(crate) use plan::{current_replicas, place};
-use probation::Probations;
 use reports::NodeIncarnation;
 pub use settings::CHANGEABLE;
 use shard_messages::ShardRelay;
@@ -173,7 +172,7 @@ impl Ownership {
             pacer: Pacer::default(),
             peer_key: None,
             linger: Duration::ZERO,
-            max_probation: probation::MAX_WAIT_TIMEOUTS,
+            max_probation: fitness::MAX_WAIT_TIMEOUTS,
             forwarder: OrderForwarder::default(),
             verifications: Verifications::default(),
             relayed_queries: BTreeMap::new(),
@@ -265,11 +264,10 @@ impl Ownership {
             _ if published.commanding => {
                 self.end_leadership(effects);
                 let me = self.own_incarnation();
-                let leader = self.leader.insert(LeaderState::new(me, published.term, self.pacer, now));
+                let examiner = Examiner::new(self.max_probation);
+                let leader = self.leader.insert(LeaderState::new(me, published.term, self.pacer, examiner, now));
                 leader.requests.peer_key = self.peer_key;
                 leader.requests.linger = self.linger;
-                leader.probations = Probations::new(self.max_probation);
-                leader.link_probations = Probations::new(self.max_probation);
                 leader.forecaster = Forecaster::new(now, self.load_reports);
                 leader.regroups = self.shards.workers.is_some();
                 self.announce_at = now;
@@ -673,10 +671,10 @@ impl Machine for Ownership {
                     leader.liveness.on_problems(node, incarnation, &ailing);
                 });
             }
-            Input::Doubts(node, peers) => self.update_and_review(now, |leader| leader.liveness.on_doubts(node, peers)),
+            Input::Doubts(node, peers) => self.update_and_review(now, |leader| leader.examiner.on_doubts(node, peers)),
             Input::Apart { by, about, lasting } => {
                 let timing = self.published.as_ref().map(|known| known.dictionary.settings.timing).unwrap_or_default();
-                self.update_and_review(now, |leader| leader.liveness.on_partition(now, by, about, lasting, &timing));
+                self.update_and_review(now, |leader| leader.examiner.on_partition(now, by, about, lasting, &timing));
             }
             Input::Expired { node, incarnation, silent_for } => {
                 self.update_and_review(now, |leader| leader.liveness.on_expired(now, node, incarnation, silent_for));

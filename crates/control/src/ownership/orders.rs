@@ -92,7 +92,7 @@ impl Ownership {
             }
             Admin(Order::Zone { node, zone }) => leader.change_node(requester, node, NodeChange::Zone(zone), published),
             Admin(Order::Preview { drain }) => {
-                let result = leader.preview(now, &published.dictionary, drain);
+                let result = leader.preview(&published.dictionary, drain);
                 leader.requests.reply(requester, result);
             }
             Admin(Order::TakeOver { .. }) => {
@@ -101,11 +101,9 @@ impl Ownership {
             Admin(Order::Rebalance) => {
                 if leader.requests.is_new_order(requester) {
                     leader.reports.forget_park_timeouts();
-                    leader.liveness.forget_partitions();
-                    leader.probations.retain(|_| false);
-                    leader.link_probations.retain(|_| false);
+                    leader.examiner.forgive();
                 }
-                let result = leader.preview(now, &published.dictionary, None);
+                let result = leader.preview(&published.dictionary, None);
                 leader.requests.reply(requester, result);
             }
         }

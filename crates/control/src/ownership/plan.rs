@@ -12,6 +12,7 @@ use keyval_types::{Instant, NodeId, RangeId, ShardId, Version};
 
 use super::avoidance::{Avoidance, remove_unwanted};
 use super::drain::{describe_moves, may_drain};
+use super::fitness::Fitness;
 use super::head_sharing::HeadSharing;
 use super::homes::HomeRanges;
 use super::layout::ShardTargets;
@@ -115,9 +116,9 @@ impl LeaderState {
     /// Recomputes the plan if the eligible drones, the footprints, the affinities or what it avoids have changed, or the chains have
     /// deviated from it. Keeping it otherwise makes a drain match its preview, and spares parked heads the time that planning takes.
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
-        let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
+        let inputs = (self.eligible(dictionary, None), dictionary.settings.factor, self.restarting.nodes());
         let have_absences_changed = self.regroups && self.target.sharing.update(now, dictionary, &self.liveness);
-        let avoidance = self.avoidance(now, dictionary);
+        let avoidance = Avoidance::new(&self.liveness.fitness);
         let is_same = self.target.inputs.as_ref() == Some(&inputs)
             && !have_absences_changed
             && self.target.is_packed == dictionary.is_packed()
@@ -166,47 +167,25 @@ impl LeaderState {
         self.settled_ranges.forget();
     }
 
-    fn avoidance(&self, now: Instant, dictionary: &Dictionary) -> Avoidance {
-        let links = self.liveness.links();
-        // A node that heads follow is close to their clients, however far it is from the other nodes.
-        let is_followed = |node: NodeId| dictionary.affinities().values().any(|affinity| affinity.node == node);
-        let is_unreliable = |node: &NodeId| {
-            self.probations.is_waiting(now, *node)
-                || self.liveness.disks().is_slow(*node)
-                || links.is_slow(*node) && !is_followed(*node)
-        };
-        let unreliable = dictionary.roster.keys().copied().filter(is_unreliable).collect();
-        Avoidance::new(links, self.link_probations.distrusted().collect(), unreliable)
-    }
-
-    /// The drones eligible to hold ranges: the reachable ones, and absent ones that may return soon. Draining drones and `leaver` are
-    /// excluded unless no other is left. A drone whose archive has failed keeps its share only if no healthy drone can take it.
-    /// One that is slow or keeps failing does so only if the ranges need it for their copies, zones or hosts.
-    pub(super) fn eligible(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
+    /// The drones eligible to hold ranges. Draining drones and `leaver` are excluded unless no other is left. A drone that is cut off
+    /// keeps its share only if no healthy drone can take it, and an impaired one only if the ranges need it for their copies, zones
+    /// or hosts.
+    pub(super) fn eligible(&self, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
+        let table = &self.liveness.fitness;
         let has_healthy_drone = dictionary.drones().any(|member| {
-            !member.drains
-                && self.liveness.can_take_ranges(dictionary, member)
-                && self.liveness.is_healthy(member.node.id, member.node.incarnation)
+            !member.drains && self.liveness.can_take_ranges(dictionary, member) && !table.node(member.node.id).is_ailing
         });
-        let is_available = |member: &&Member| {
-            let (node, incarnation) = (member.node.id, member.node.incarnation);
-            if self.liveness.has_failed_archive(node, incarnation) {
-                return !has_healthy_drone && self.liveness.is_reachable(dictionary, node, incarnation);
-            }
-            if self.liveness.links().is_isolated(node) {
-                return !has_healthy_drone;
-            }
-            self.liveness.can_take_ranges(dictionary, member)
-                || self.liveness.may_return(now, dictionary, member.node.id)
-                || self.liveness.may_return_with_archive(now, dictionary, member)
-                || self.restarting.contains(member.node.id)
+        let is_available = |member: &&Member| match table.node(member.node.id).replica {
+            Fitness::Down => self.restarting.contains(member.node.id),
+            Fitness::CutOff => !has_healthy_drone,
+            _ => true,
         };
         let leaves = |member: &&Member| member.drains || leaver == Some(member.node.id);
         let (leaving, staying): (Vec<&Member>, Vec<&Member>) =
             dictionary.drones().filter(is_available).partition(leaves);
         let eligible = if staying.is_empty() { leaving } else { staying };
         let mut drones: Vec<Drone> = eligible.into_iter().map(Drone::from).collect();
-        let is_unwanted = |node: NodeId| self.liveness.is_slow(node) || self.probations.has_relapsed(node);
+        let is_unwanted = |node: NodeId| table.node(node).replica.is_impaired();
         let is_present = |node: NodeId| {
             self.liveness.can_take_ranges(dictionary, &dictionary.roster[&node]) && !self.restarting.contains(node)
         };
@@ -302,16 +281,11 @@ impl LeaderState {
     }
 
     /// Describes the moves that draining `leaver` would cause or, without a leaver, the remaining moves of the current plan.
-    pub fn preview(
-        &self,
-        now: Instant,
-        dictionary: &Dictionary,
-        leaver: Option<NodeId>,
-    ) -> Result<Vec<String>, String> {
+    pub fn preview(&self, dictionary: &Dictionary, leaver: Option<NodeId>) -> Result<Vec<String>, String> {
         let Some(leaver) = leaver else { return Ok(describe_moves(dictionary, &self.target.plan)) };
         let member = dictionary.member(leaver).ok_or_else(|| format!("no node {leaver} is on the roster"))?;
         may_drain(member, dictionary, &self.liveness)?;
-        let drones = self.eligible(now, dictionary, Some(leaver));
+        let drones = self.eligible(dictionary, Some(leaver));
         Ok(describe_moves(dictionary, &self.targets(dictionary, &drones, &self.target.avoidance)))
     }
 }

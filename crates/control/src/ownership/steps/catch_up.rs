@@ -9,7 +9,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, Member, Replica};
 use keyval_types::{NodeId, ShardId};
 
-use super::{NextStep, StepContext, Urgency, WaitReason, without};
+use super::{Fitness, NextStep, StepContext, Urgency, WaitReason, without};
 
 impl StepContext<'_> {
     /// The step that takes the place of a full copy to `planned`, if a former replica is back or expected.
@@ -21,14 +21,8 @@ impl StepContext<'_> {
         let accepts_writes = chain.serving().count() >= self.least_copies();
         let may_return = |member: &&&Member| {
             let node = member.node.id;
-            if !self.is_node_reachable(node) {
-                return self.liveness.may_return(self.now, self.dictionary, node)
-                    || self.liveness.may_return_with_archive(self.now, self.dictionary, member);
-            }
-            // The links of a node that was away recover one by one.
-            let timing = &self.dictionary.settings.timing;
-            let partitioned = self.partitioned_replica(chain, node);
-            partitioned.is_some_and(|other| !self.liveness.is_partition_lasting(self.now, other, node, timing))
+            let is_reconnecting = |other: NodeId| self.fitness.link(other, node).chain == Fitness::Down;
+            !self.is_node_reachable(node) || self.partitioned_replica(chain, node).is_some_and(is_reconnecting)
         };
         let awaited = formers.iter().find(may_return).filter(|_| accepts_writes)?;
         Some(NextStep::Wait(WaitReason::Absent(awaited.node.id)))
@@ -36,9 +30,8 @@ impl StepContext<'_> {
 
     /// Drops a joiner that is getting a full copy, if a former replica has returned soon enough to catch up.
     pub(super) fn make_way_for_former(&self, shard: ShardId, chain: &Chain, joiner: &Replica) -> Option<NextStep> {
-        let is_back = |member: &&Member| {
-            self.probations.has_failed_lately(self.now, member.node.id) && self.can_rejoin(chain, member)
-        };
+        let is_back =
+            |member: &&Member| self.fitness.node(member.node.id).has_failed_lately && self.can_rejoin(chain, member);
         self.formers_instead_of(chain, joiner.node).into_iter().find(is_back)?;
         Some(NextStep::Change(Urgency::Progress, self.change(shard, chain, without(chain, joiner), Cause::Placement)))
     }
@@ -60,9 +53,9 @@ impl StepContext<'_> {
             let has_copy =
                 member.node.incarnation == former.incarnation || dictionary.is_packed() && member.node.archives;
             let leaves = member.drains || self.restarting.contains(node) || dictionary.is_stopping(node);
-            let is_harmful = self.probations.is_chronic(node) || self.liveness.disks().blocks_writes(node);
+            let is_fit = self.fitness.node(node).replica < Fitness::Blocking;
             let is_member = chain.holders.iter().any(|replica| replica.node == node);
-            if has_copy && !leaves && !is_harmful && !is_member {
+            if has_copy && !leaves && is_fit && !is_member {
                 members.push(member);
             }
         }

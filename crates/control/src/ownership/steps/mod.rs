@@ -10,14 +10,13 @@ mod stopping;
 
 use crate::placement::Drone;
 use keyval_dictionary::Dictionary;
-use keyval_dictionary::incidents::evidence::SLOW_ARCHIVE;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState, SetChain};
 use keyval_types::{Incarnation, Instant, NodeId, ShardId};
 
+use super::fitness::{Fitness, FitnessTable};
 use super::liveness::Liveness;
 use super::plan::Plan;
-use super::probation::Probations;
 use super::regrouping::{Regrouper, SealState};
 use super::reports::ReplicaReports;
 use super::restarts::PlannedRestarts;
@@ -31,7 +30,7 @@ pub(super) struct StepContext<'a> {
     pub now: Instant,
     pub dictionary: &'a Dictionary,
     pub liveness: &'a Liveness,
-    pub probations: &'a Probations<NodeId>,
+    pub fitness: &'a FitnessTable,
     pub reports: &'a ReplicaReports,
     pub regrouper: &'a Regrouper,
     pub target: &'a Plan,
@@ -39,8 +38,8 @@ pub(super) struct StepContext<'a> {
     pub restarting: &'a PlannedRestarts,
     /// The drones eligible for ranges, including absent ones that may return soon.
     pub eligible: &'a [Drone],
-    /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty if any network partition was
-    /// reported, so that all chains are checked.
+    /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty during any network
+    /// partition, so that all chains are checked.
     pub healthy: &'a [(NodeId, Incarnation)],
 }
 
@@ -187,7 +186,7 @@ impl StepContext<'_> {
             replica.state.serves()
                 && self.is_reachable(replica)
                 && self.liveness.is_confirmed_alive(replica.node, replica.incarnation)
-                && !self.has_failed_archive(replica.node)
+                && !self.is_cut_off(replica.node)
         };
         let copies = usize::from(settings.factor).min(self.eligible.len()).max(settings.min_copies.into());
         // The parts of a shard may fit where the whole does not.
@@ -208,8 +207,8 @@ impl StepContext<'_> {
             return false;
         }
         let is_avoided = |replica: &Replica| {
-            let is_slow = self.liveness.is_slow(replica.node) || self.target.avoidance.has_poor_link(replica.node);
-            is_slow && !self.wants(shard, replica.node)
+            let is_impaired = self.fitness.node(replica.node).replica.is_impaired();
+            (is_impaired || self.target.avoidance.has_poor_link(replica.node)) && !self.wants(shard, replica.node)
         };
         if self.has_only_stopping_replicas(chain) || chain.serving().any(is_avoided) {
             return true;
@@ -253,37 +252,27 @@ impl StepContext<'_> {
         step.or(reprieved.map(|replica| NextStep::Wait(WaitReason::Silent(replica.node))))
     }
 
-    /// Drops a replica that is isolated, or whose archive has failed or is too slow, since it blocks writes. A serving one goes only if a healthy
-    /// replica remains: when all disks fill up together, dropping replicas would gain nothing. A head is dropped without a
-    /// hand-over, because it may never finish its pending writes.
+    /// Drops a replica with a fault, since it blocks writes. A serving one goes only if a fitter one remains that is not ailing: when
+    /// all disks fill up together, dropping replicas would gain nothing. A head is dropped without a hand-over, because it may never
+    /// finish its pending writes.
     fn drop_failed(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
-        let is_healthy = |replica: &Replica| {
-            self.is_reachable(replica)
-                && self.liveness.is_healthy(replica.node, replica.incarnation)
-                && !self.liveness.links().is_isolated(replica.node)
-                && !self.liveness.disks().blocks_writes(replica.node)
+        let fault = |replica: &Replica| {
+            let own = self.fitness.node(replica.node);
+            let can_relieve = |other: &Replica| {
+                let fitness = self.fitness.node(other.node);
+                self.is_reachable(other) && fitness.replica < own.replica.min(Fitness::CutOff) && !fitness.is_ailing
+            };
+            let is_needed = own.replica.is_impaired() && self.wants(shard, replica.node);
+            own.fault.filter(|_| !is_needed && (!replica.state.serves() || chain.serving().any(can_relieve)))
         };
-        let fault = |node: NodeId| {
-            if self.has_failed_archive(node) {
-                Some("its archive has failed".to_owned())
-            } else if self.liveness.disks().blocks_writes(node) && !self.wants(shard, node) {
-                Some(SLOW_ARCHIVE.to_owned())
-            } else {
-                self.liveness.isolation(node)
-            }
-        };
-        let can_go = |replica: &&Replica| !replica.state.serves() || chain.serving().any(is_healthy);
-        let (failed, evidence) =
-            chain.holders.iter().rev().filter(can_go).find_map(|replica| Some((replica, fault(replica.node)?)))?;
-        let cause = Cause::Lost { node: failed.node, evidence: truncated(&evidence) };
+        let (failed, fault) = chain.holders.iter().rev().find_map(|replica| Some((replica, fault(replica)?)))?;
+        let cause = Cause::Lost { node: failed.node, evidence: truncated(&fault.to_string()) };
         let step = NextStep::Change(Urgency::Lost, self.change(shard, chain, without(chain, failed), cause));
         Some(if failed.state.serves() { self.once_vouched(shard, chain, failed, None, step) } else { step })
     }
 
-    fn has_failed_archive(&self, node: NodeId) -> bool {
-        self.dictionary
-            .member(node)
-            .is_some_and(|member| self.liveness.has_failed_archive(node, member.node.incarnation))
+    fn is_cut_off(&self, node: NodeId) -> bool {
+        self.fitness.node(node).replica == Fitness::CutOff
     }
 
     /// Whether the head has parked (paused for a hand-over) in this epoch, or was told to.
@@ -315,7 +304,7 @@ impl StepContext<'_> {
     /// fault, and it is about to hand over. Dropping the replica could leave the last copy on a node that nobody can copy it from.
     fn is_reprieved(&self, chain: &Chain, lost: &Replica) -> bool {
         let Some((since, _)) = self.liveness.suspicion(lost.node, lost.incarnation) else { return false };
-        let doubted = |replica: &Replica| self.liveness.doubted_links(self.dictionary, replica.node);
+        let doubted = |replica: &Replica| self.fitness.doubted_links(replica.node);
         self.now.since(since) < self.dictionary.settings.timing.failure_timeout * MAX_REPRIEVE_TIMEOUTS
             && lost.state.serves()
             && !self.is_dead(lost)
@@ -352,15 +341,14 @@ impl StepContext<'_> {
     /// Drops one of two replicas that cannot reach each other. They block the chain, because the head needs a lease from every
     /// replica (guard G12). A loading replica goes first, then the one with more links in doubt, then the one further from the head.
     fn drop_partitioned(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
-        let timing = &self.dictionary.settings.timing;
-        let partitioned = |a: &Replica, b: &Replica| self.liveness.are_partitioned(self.now, a.node, b.node, timing);
+        let partitioned = |a: &Replica, b: &Replica| self.fitness.link(a.node, b.node).chain >= Fitness::CutOff;
         let (index, later) = chain.holders.iter().enumerate().skip(1).rev().find(|(index, replica)| {
             self.is_reachable(replica)
                 && chain.holders[..*index].iter().any(|other| self.is_reachable(other) && partitioned(other, replica))
         })?;
         let earlier =
             chain.holders[..index].iter().find(|other| self.is_reachable(other) && partitioned(other, later))?;
-        let doubted = |replica: &Replica| self.liveness.doubted_links(self.dictionary, replica.node);
+        let doubted = |replica: &Replica| self.fitness.doubted_links(replica.node);
         let out = if later.state.serves() && doubted(earlier) > doubted(later) { earlier } else { later };
         let name = |replica: &Replica| self.dictionary.name_of(replica.node);
         let evidence = truncated(&format!("{} and {} cannot reach each other", name(earlier), name(later)));
@@ -441,8 +429,8 @@ impl StepContext<'_> {
         let partitioned_replica = self.partitioned_replica(chain, wanted);
         let why = match partitioned_replica {
             _ if !self.is_node_reachable(wanted) => Some(WaitReason::Absent(wanted)),
-            _ if self.has_failed_archive(wanted) => Some(WaitReason::ArchiveFailed(wanted)),
             Some(other) => Some(WaitReason::Partitioned(other, wanted)),
+            None if self.is_cut_off(wanted) => Some(WaitReason::ArchiveFailed(wanted)),
             None => None,
         };
         let node = match why {
@@ -455,10 +443,7 @@ impl StepContext<'_> {
                 let settings = &self.dictionary.settings;
                 let may_return_soon = match why {
                     WaitReason::Absent(_) => true,
-                    // The links of a node that was cut off recover one by one.
-                    WaitReason::Partitioned(one, other) => {
-                        !self.liveness.is_partition_lasting(self.now, one, other, &settings.timing)
-                    }
+                    WaitReason::Partitioned(one, other) => self.fitness.link(one, other).chain == Fitness::Down,
                     _ => false,
                 };
                 let is_urgent = if may_return_soon {
@@ -498,16 +483,14 @@ impl StepContext<'_> {
 
     /// A replica of the chain that was recently partitioned from `node`.
     fn partitioned_replica(&self, chain: &Chain, node: NodeId) -> Option<NodeId> {
-        let timing = &self.dictionary.settings.timing;
-        let partitioned = |replica: &&Replica| self.liveness.were_partitioned(self.now, replica.node, node, timing);
+        let partitioned = |replica: &&Replica| self.fitness.link(replica.node, node).chain != Fitness::Sound;
         chain.holders.iter().find(partitioned).map(|replica| replica.node)
     }
 
     /// The reachable drone outside the chain that holds the fewest ranges and reaches all its replicas.
     fn substitute(&self, chain: &Chain, is_suitable: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let outside = |node: &NodeId| chain.holders.iter().all(|replica| replica.node != *node);
-        let nodes =
-            self.eligible.iter().map(|drone| drone.node).filter(outside).filter(|node| !self.has_failed_archive(*node));
+        let nodes = self.eligible.iter().map(|drone| drone.node).filter(outside).filter(|node| !self.is_cut_off(*node));
         let reaching =
             nodes.filter(|node| self.is_node_reachable(*node) && self.partitioned_replica(chain, *node).is_none());
         reaching
@@ -543,7 +526,7 @@ impl StepContext<'_> {
             && !self.dictionary.is_draining(joiner)
             && missing.any(|node| {
                 !self.is_node_reachable(*node)
-                    || self.has_failed_archive(*node)
+                    || self.is_cut_off(*node)
                     || self.partitioned_replica(chain, *node).is_some()
             })
     }

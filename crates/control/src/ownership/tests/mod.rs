@@ -1,6 +1,7 @@
 //! Tests the commander's decisions in a small simulated mesh.
 
 mod drain;
+mod exhaustive;
 mod failed_archives;
 pub(crate) mod groups;
 mod homes;

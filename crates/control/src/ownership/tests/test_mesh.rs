@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::election::Proposed;
+use crate::ownership::fitness::Fitness;
 use crate::ownership::{Effect, Input, Ownership};
 use keyval_dictionary::Adoption;
 use keyval_dictionary::Dictionary;
@@ -376,7 +377,7 @@ impl TestMesh {
     /// Whether a node that has failed still waits to head ranges.
     pub fn has_waiting_node(&self) -> bool {
         let leader = self.nodes[&self.commander].machine.leader.as_ref();
-        leader.is_some_and(|leader| self.nodes.keys().any(|node| leader.probations.is_waiting(self.now, *node)))
+        leader.is_some_and(|leader| leader.liveness.fitness.nodes().any(|(_, node)| node.head == Fitness::OnProbation))
     }
 
     pub fn run(&mut self, span: Duration) {

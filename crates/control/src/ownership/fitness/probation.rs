@@ -8,17 +8,10 @@
 //!
 //! Nothing here is replicated: a new commander counts afresh.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyval_messages::ownership::MemberState;
-use keyval_types::{Incarnation, Instant, NodeId, Timing};
-
-use super::avoidance::Avoidance;
-use super::leader::LeaderState;
-use crate::heartbeat::reconnect_time;
-use crate::poor_links::Link;
-use keyval_dictionary::Dictionary;
+use keyval_types::{Incarnation, Instant, Timing};
 
 /// The wait after a first failure in failure timeouts, and its growth with each further one.
 const FIRST_WAIT_TIMEOUTS: u32 = 10;
@@ -26,7 +19,7 @@ const GROWTH: u32 = 3;
 
 /// The longest wait, in failure timeouts. A node's failures are forgotten once it has been well for
 /// this long after its wait.
-pub(super) const MAX_WAIT_TIMEOUTS: u32 = 1_200;
+pub(in crate::ownership) const MAX_WAIT_TIMEOUTS: u32 = 1_200;
 
 /// A node that has relapsed this often in a row is no longer caught up before a full copy. Each
 /// catch-up restarts the copy that replaces it, which would otherwise never end.
@@ -59,30 +52,24 @@ enum State {
     WellSince(Instant),
 }
 
-impl<Subject: Copy + Ord> Default for Probations<Subject> {
-    fn default() -> Self {
-        Self::new(MAX_WAIT_TIMEOUTS)
-    }
-}
-
 impl<Subject: Copy + Ord> Probations<Subject> {
     pub fn new(max_wait_timeouts: u32) -> Self {
         Self { max_wait_timeouts, records: BTreeMap::new() }
     }
 
-    /// Takes a subject's current condition. Returns whether it has failed, or its wait has begun or ended.
+    /// Takes a subject's current condition.
     pub fn update(
         &mut self,
         now: Instant,
         (subject, incarnation): (Subject, Incarnation),
         is_failing: bool,
         timing: &Timing,
-    ) -> bool {
+    ) {
         let longest = timing.failure_timeout * self.max_wait_timeouts;
         let Some(record) = self.records.get_mut(&subject) else {
             let first = Record { failures: 1, relapses: 0, failed_at: now, state: State::Failing(incarnation) };
             self.records.extend(is_failing.then_some((subject, first)));
-            return is_failing;
+            return;
         };
         let before = record.state;
         match before {
@@ -107,11 +94,9 @@ impl<Subject: Copy + Ord> Probations<Subject> {
             State::WaitingUntil(until) if until > now + longest => record.state = State::WaitingUntil(now + longest),
             State::WellSince(since) if now.since(since) >= longest => {
                 self.records.remove(&subject);
-                return false;
             }
             State::WaitingUntil(_) | State::WellSince(_) => {}
         }
-        record.state != before
     }
 
     /// Whether a subject is well again, but should not be relied on yet.
@@ -135,6 +120,11 @@ impl<Subject: Copy + Ord> Probations<Subject> {
         self.records.get(&subject).is_some_and(|record| now.since(record.failed_at) < MAX_SHORT_ABSENCE)
     }
 
+    /// The subjects whose failures are remembered.
+    pub fn subjects(&self) -> impl Iterator<Item = Subject> {
+        self.records.keys().copied()
+    }
+
     /// The subjects that are failing or waiting.
     pub fn distrusted(&self) -> impl Iterator<Item = Subject> {
         let records = self.records.iter().filter(|(_, record)| !matches!(record.state, State::WellSince(_)));
@@ -147,56 +137,6 @@ impl<Subject: Copy + Ord> Probations<Subject> {
     }
 }
 
-impl LeaderState {
-    /// Counts each node's failures. A planned restart is none, and neither is a slow first start.
-    /// Returns whether the plan may have to change.
-    pub(super) fn review_probations(&mut self, now: Instant, dictionary: &Dictionary) -> bool {
-        self.probations.retain(|node| dictionary.roster.contains_key(&node));
-        let mut has_changed = false;
-        for member in dictionary.roster.values().filter(|member| member.standing != MemberState::Joining) {
-            let node = &member.node;
-            let liveness = &self.liveness;
-            let is_down =
-                liveness.suspicion(node.id, node.incarnation).is_some() || liveness.links().is_isolated(node.id);
-            let has_bad_disk =
-                liveness.has_failed_archive(node.id, node.incarnation) || liveness.disks().is_slow(node.id);
-            let is_planned = self.restarting.contains(node.id) || dictionary.is_stopping(node.id);
-            let is_failing = (is_down || has_bad_disk) && !is_planned;
-            has_changed |=
-                self.probations.update(now, (node.id, node.incarnation), is_failing, &dictionary.settings.timing);
-        }
-        has_changed
-    }
-
-    /// Counts the failures of links. Those of a node that is at fault itself are forgotten, so that
-    /// it does not keep heads off the nodes at their other ends.
-    pub(super) fn review_link_probations(&mut self, now: Instant, dictionary: &Dictionary) -> bool {
-        let timing = &dictionary.settings.timing;
-        let liveness = &self.liveness;
-        let is_sound = |node: NodeId| {
-            // The links of a node that was away recover one by one.
-            let has_reconnected = |member| liveness.alive_for(now, member) >= reconnect_time(timing);
-            dictionary.member(node).is_some_and(has_reconnected) && !liveness.links().is_slow(node)
-        };
-        let is_to_blame = |(one, other): Link| is_sound(one) && is_sound(other);
-        let failing: BTreeSet<Link> = Avoidance::poor_links(liveness.links())
-            .map(|(link, _)| link)
-            .chain(liveness.partitions(now, timing))
-            // No chain uses an avoided link, so only its checks show that it still fails for moments.
-            .chain(self.link_probations.distrusted().filter(|(one, other)| liveness.is_doubted(*one, *other)))
-            .collect();
-        let known = self.link_probations.records.len();
-        self.link_probations.retain(is_to_blame);
-        let mut has_changed = self.link_probations.records.len() < known;
-        let mut links: BTreeSet<Link> = self.link_probations.records.keys().copied().collect();
-        links.extend(failing.iter().copied().filter(|link| is_to_blame(*link)));
-        for link in links {
-            has_changed |= self.link_probations.update(now, (link, Incarnation(0)), failing.contains(&link), timing);
-        }
-        has_changed
-    }
-}
-
 fn wait_after(failures: u32, timing: &Timing) -> Duration {
     let Some(earlier) = failures.checked_sub(1) else { return Duration::ZERO };
     timing.failure_timeout.saturating_mul(FIRST_WAIT_TIMEOUTS.saturating_mul(GROWTH.saturating_pow(earlier)))
@@ -204,6 +144,8 @@ fn wait_after(failures: u32, timing: &Timing) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use keyval_types::NodeId;
+
     use super::*;
 
     const NODE: NodeId = NodeId(1);
@@ -221,14 +163,14 @@ mod tests {
 
     #[test]
     fn the_wait_grows_with_each_failure_up_to_a_limit() {
-        let mut probations = Probations::default();
+        let mut probations = Probations::new(MAX_WAIT_TIMEOUTS);
         let waits: Vec<usize> = (0..7).map(|count| fail(&mut probations, count * 3, 1, 1).0).collect();
         assert_eq!(waits, [5, 15, 45, 135, 405, 600, 600]);
     }
 
     #[test]
     fn a_lower_failure_timeout_lowers_the_limit_of_a_wait_that_has_begun() {
-        let mut probations = Probations::default();
+        let mut probations = Probations::new(MAX_WAIT_TIMEOUTS);
         for count in 0..7 {
             fail(&mut probations, count * 3, 1, 1);
         }
@@ -240,20 +182,20 @@ mod tests {
 
     #[test]
     fn only_a_failure_during_the_wait_is_a_relapse() {
-        let mut probations = Probations::default();
+        let mut probations = Probations::new(MAX_WAIT_TIMEOUTS);
         assert_eq!([0, 10, 20].map(|second| fail(&mut probations, second, 1, 1).1), [false, false, true]);
     }
 
     #[test]
     fn a_first_restart_costs_no_wait() {
-        let mut probations = Probations::default();
+        let mut probations = Probations::new(MAX_WAIT_TIMEOUTS);
         assert_eq!(fail(&mut probations, 0, 1, 2), (0, false));
         assert_eq!(fail(&mut probations, 3, 2, 3), (5, false));
     }
 
     #[test]
     fn old_failures_are_forgotten() {
-        let mut probations = Probations::default();
+        let mut probations = Probations::new(MAX_WAIT_TIMEOUTS);
         fail(&mut probations, 0, 1, 1);
         for second in [10, 700] {
             let now = Instant(0) + Duration::from_secs(second);
