@@ -48,6 +48,8 @@ pub struct Config {
     pub request: RangeRequest,
     /// Zero means forever.
     pub timeout: Duration,
+    /// `client.park`. No refusal ends the command sooner.
+    pub park: Duration,
 }
 
 /// An input of [`BlockingCommand`].
@@ -93,6 +95,8 @@ pub struct BlockingCommand {
     arguments: CommandArgs,
     writes: bool,
     timeout_at: Option<Instant>,
+    /// An earlier refusal is ignored. It may be that of another client, which has waited for longer.
+    patient_until: Instant,
     step: Step,
     /// When the request of `step` is sent. None while it is outstanding.
     send_at: Option<Instant>,
@@ -143,13 +147,14 @@ impl Machine for BlockingCommand {
 
 impl BlockingCommand {
     /// A command that has not been attempted yet.
-    pub fn new(Config { id, request, timeout }: Config, now: Instant) -> Self {
+    pub fn new(Config { id, request, timeout, park }: Config, now: Instant) -> Self {
         Self {
             id,
             to: request.to,
             arguments: request.words,
             writes: request.write,
             timeout_at: (!timeout.is_zero() && timeout <= MAX_TIMEOUT).then(|| now + timeout),
+            patient_until: now + park,
             step: Step::Attempt,
             send_at: Some(now),
             next_attempt: id.first_attempt,
@@ -193,7 +198,7 @@ impl BlockingCommand {
         let (step, pause) = match (self.step, reply) {
             (Step::Await, BlockingReply::Idle) if self.is_confirmed => (Step::Await, Duration::ZERO),
             (Step::Await, BlockingReply::Result(error)) => {
-                self.refusal = Some(error);
+                self.refusal = (now >= self.patient_until).then_some(error);
                 (Step::Await, RETRY_PAUSE)
             }
             (Step::Attempt | Step::Await, BlockingReply::Blocked(ids)) => {
@@ -206,7 +211,7 @@ impl BlockingCommand {
                 (Step::Await, Duration::ZERO)
             }
             (Step::Attempt, BlockingReply::Result(error)) if is_transient && !is_uncertain(&error) => {
-                self.refusal = Some(error);
+                self.refusal = (now >= self.patient_until).then_some(error);
                 (Step::Attempt, RETRY_PAUSE)
             }
             (_, BlockingReply::Result(result)) => return Some(result),

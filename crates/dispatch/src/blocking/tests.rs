@@ -33,6 +33,7 @@ impl Case {
             id: WaiterId { incarnation: Incarnation(1), client: 7, first_attempt: 0 },
             request: RangeRequest::command(RangeId(0), words, true),
             timeout: Duration::from_millis(timeout_ms),
+            park: Duration::ZERO,
         };
         let mut case = Self { command: BlockingCommand::new(config, Instant(0)), now: Now::default() };
         let attempt = case.step(Input::Timer);
@@ -159,4 +160,17 @@ fn a_timeout_never_shows_that_the_command_was_relocated() {
     assert_eq!(case.after(SECOND), "");
     assert_eq!(case.reject(Rejection::Relocated), "ATTEMPT k 1-7-0 1 BLPOP k 1");
     assert_eq!(case.reply(BlockingReply::Blocked(Vec::new())), "LEAVE 1-7-0; NullArray");
+}
+
+#[test]
+fn a_refusal_ends_a_command_that_has_timed_out_only_after_its_patience() {
+    let mut case = Case::start("BLPOP k 1", 1_000);
+    case.command.patient_until = Instant(0) + Duration::from_secs(30);
+    let refuse = |case: &mut Case, second| {
+        case.now.instant = Instant(0) + Duration::from_secs(second);
+        case.step(Input::Timer);
+        case.reply(BlockingReply::Result(errors::try_again()))
+    };
+    assert_eq!(refuse(&mut case, 2), "");
+    assert_eq!(refuse(&mut case, 30), "TRYAGAIN");
 }

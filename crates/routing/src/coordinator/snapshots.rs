@@ -138,12 +138,12 @@ impl Coordinator {
         self.snapshots.entry(number).or_insert(snapshot).send(number, &mut self.links);
     }
 
-    /// The reads that need this shard, and have waited for the read window for half of the hold time.
+    /// The reads that need this shard, and have waited for the read window for `client.park`.
     fn take_overdue_reads(&mut self, shard: ShardId) -> Vec<Group> {
         let links = &self.links;
         self.read_window.take_overdue(|arrived, reads| {
             let has_shard = |division: Division| (0..division.parts()).any(|part| division.shard(part) == shard);
-            links.now.instant.since(arrived) >= crate::router::hold_time(links.park()) / 2
+            links.now.instant.since(arrived) >= links.park()
                 && links.divide(reads.iter().map(|(_, request)| request), true).is_some_and(has_shard)
         })
     }

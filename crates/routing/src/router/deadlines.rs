@@ -9,7 +9,7 @@ use super::{Effect, Router};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::MemberState;
-use keyval_messages::request::{BlockingStep, RangeOperation};
+use keyval_messages::request::{BatchKind, BlockingStep, RangeOperation};
 use keyval_types::{Instant, RangeId};
 
 /// How long beyond `client.park` the router waits for the reply to a sent command. The head may keep a reply for all of
@@ -47,12 +47,13 @@ impl Router {
 
     /// Whether a command waits for all of `client.park`. A count of keys serves `INFO` and the health
     /// check, which must answer during an outage. A transaction that lacks a head starts over by
-    /// itself, and frees its keys in the other shards meanwhile.
+    /// itself, and frees its keys in the other shards meanwhile. A snapshot locks none.
     fn is_patient(&self, command: CommandId) -> bool {
         let request = self.request(command);
         match request.operation {
             _ if planted::is(Bug::GivesUpEarly) => false,
             RangeOperation::KeyCount => false,
+            RangeOperation::Batch(BatchKind::Snapshot, _) => true,
             RangeOperation::Participant(_) | RangeOperation::Batch(..) => {
                 let has_head = self.route(request.range()).is_some_and(|head| !self.is_suspect(head));
                 has_head || self.entry(command).numbering.is_in_doubt()

@@ -205,6 +205,7 @@ impl World {
             id: connection.next_command,
             request: RangeRequest::command(range, arguments(&line).into(), true),
             timeout: Duration::from_secs(seconds),
+            park: self.places[connection.host.0].spec.park,
         };
         let is_at_head = range.range().and_then(|it| self.head_known_at(connection.host, it)) == Some(connection.host);
         let is_cluster_client = is_at_head && self.job_queue.keys() == KEYS && index.is_multiple_of(2);
@@ -359,18 +360,18 @@ mod tests {
         let range = world.queue_address().range().expect("the lists share a range");
         let chain = world.newest_chain(range).expect("a chain").clone();
         let [head, tail] = [0, 1].map(|place| world.host(&world.name(chain.holders[place].node)).expect("a host"));
-        let length = |world: &World| {
+        let bytes = |world: &World| {
             let store = world.places[tail.0].node.as_ref().expect("it runs").store_of(range);
-            store.keyspace(range).expect("a replica").len()
+            store.keyspace(range).expect("a replica").data_bytes()
         };
         world.start_job_queue(1);
-        // Wait for an attempt that has emptied a list at the tail, and is not acknowledged yet.
+        // Wait for an attempt that has taken an element at the tail, and is not acknowledged yet.
         loop {
-            assert!(world.until_event(Duration::from_secs(600), |world| length(world) > 0));
-            assert!(world.until_event(Duration::from_secs(600), |world| length(world) == 0));
+            let before = bytes(&world);
+            assert!(world.until_event(Duration::from_secs(600), |world| bytes(world) != before));
             let Consumer { connection, pop, .. } = &world.job_queue.consumers[0];
-            if connection.is_some_and(|it| it.host != head) && pop.as_ref().is_some_and(|pop| pop.command.is_in_doubt())
-            {
+            let is_in_doubt = pop.as_ref().is_some_and(|pop| pop.direct.is_none() && pop.command.is_in_doubt());
+            if bytes(&world) < before && is_in_doubt && connection.is_some_and(|it| it.host != head) {
                 break;
             }
         }

@@ -107,7 +107,7 @@ impl Blocking {
         let incarnation = core.node.me.incarnation;
         let first_attempt = self.next_attempt;
         let id = WaiterId { incarnation, client: core.client.id, first_attempt };
-        let config = Config { id, request, timeout };
+        let config = Config { id, request, timeout, park: core.node.settings.park() };
         self.command = Some(Box::new(BlockingCommand::new(config, core.node.now().instant)));
         core.suspension = Suspension::Waiting;
         self.step(core, listening, Input::Timer, context);

@@ -74,7 +74,12 @@ fn assert_outwaits_stalls(file: &str) {
         };
 
         queue.work_until(STALL_AFTER);
-        let complaints = |queue: &Queue<'_>| [&queue.worker, queue.producer.as_ref().unwrap()].map(Process::errors);
+        // A producer's socket timeout may be shorter than the stall, as it would be with Valkey.
+        let complaints = |queue: &Queue<'_>| {
+            let mut errors = queue.producer.as_ref().unwrap().errors();
+            errors.retain(|error| !error.ends_with("network:TimeoutError"));
+            (queue.worker.errors(), errors)
+        };
         let before = complaints(&queue);
         stall(8);
         let sent = queue.sent;

@@ -78,7 +78,6 @@ fn a_small_write_to_a_million_elements_adds_little_to_each_archive() {
 fn limited(policy: &str) -> Mesh {
     let plan = plan(1).with("KEYVAL__NODE__WORKERS", "1").with("KEYVAL__MEMORY__POLICY", policy);
     // At the limit, writes wait until a training has shown that the values do not compress.
-    let plan = plan;
     start(plan.with("KEYVAL__MEMORY__MAX", &MAX_MEMORY.to_string()), 1)
 }
 

@@ -81,7 +81,7 @@ fn a_withdrawn_write_in_doubt_is_sent_again() {
     let mut case = Case::new(None);
     case.submit(1, &[lost(5, request("a", true)), request("a", true)]);
     assert_eq!(answers(&case.step(Input::Withdraw(1))), [(1, 1, "CLUSTERDOWN".into())]);
-    assert_eq!(sent(&case.step(adopt(dictionary(1, Some(TWO))))), [(Some(TWO), 1, 1)]);
+    assert_eq!(sent(&case.step(adopt(dictionary(2, Some(TWO))))), [(Some(TWO), 1, 1)]);
 }
 
 #[test]

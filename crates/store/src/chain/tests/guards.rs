@@ -468,8 +468,9 @@ fn a_write_on_its_way_outlasts_consecutive_epochs_and_is_not_sent_again() {
         let ticket = mesh.submit(A, "SET k large");
         for is_adopted in [!skips_an_epoch, true] {
             mesh.serving(&[A, B]);
+            mesh.adopt(A);
             if is_adopted {
-                mesh.adopt_all();
+                mesh.adopt(B);
             }
         }
         // The way back is fast.
