@@ -103,20 +103,20 @@ fn ten_thousand_clients_with_full_pipelines_outwait_a_stall_within_the_client_me
     .unwrap();
     let plan = Plan::of(3, 2).with("KEYVAL__CLIENT__MEMORY_LIMIT", &format!("{LIMIT_MIB}MiB"));
     let (mesh, [_, _, live]) = three_nodes(plan);
-    let resident_mib = || mesh.info(live, "memory", "used_memory_rss") >> 20;
+    let peak_mib = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[live].pid)).unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).unwrap();
+        peak.trim().parse::<u64>().unwrap() >> 10
+    };
     let mut clients: Vec<_> = (0..CLIENTS).map(|_| connect(&mesh, live)).collect();
     clients.iter_mut().for_each(|client| _ = client.ask(&["PING"]).unwrap());
-    let before = resident_mib();
+    let before = peak_mib();
 
     let start = Instant::now();
     mesh.others(live).into_iter().for_each(|node| mesh.pause(node));
     let pipeline = vec![format!("INCR {KEY}"); COMMANDS];
     clients.iter_mut().for_each(|client| client.send_lines(&pipeline).unwrap());
-    let mut peak = 0;
-    while start.elapsed() < Duration::from_secs(28) {
-        peak = peak.max(resident_mib());
-        thread::sleep(Duration::from_millis(500)); // polling interval
-    }
+    thread::sleep(Duration::from_secs(28).saturating_sub(start.elapsed())); // deliberate delay: the length of the fault
     mesh.others(live).into_iter().for_each(|node| mesh.resume(node));
 
     // A connection that has been closed meanwhile has no further replies.
@@ -130,7 +130,7 @@ fn ten_thousand_clients_with_full_pipelines_outwait_a_stall_within_the_client_me
             }
         }
     }
-    peak = peak.max(resident_mib());
+    let peak = peak_mib();
     eprintln!("{before} MiB before, {peak} MiB at most; {acknowledged} writes, {} errors", errors.len());
     assert!(peak - before <= LIMIT_MIB);
     assert_eq!(errors.first(), None);
