@@ -29,9 +29,7 @@ fn resident(mesh: &Mesh) -> u64 {
 
 /// A node's peak resident memory, in MiB.
 fn peak_resident(mesh: &Mesh, node: usize) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[node].pid)).expect("it runs");
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-    kib.and_then(|kib| kib.trim().parse::<u64>().ok()).expect("a number") >> 10
+    mesh.peak_resident_bytes(node) >> 20
 }
 
 /// Runs `harm` while a well-behaved client writes and reads continuously. Returns that client's longest latency.

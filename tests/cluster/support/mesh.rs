@@ -447,6 +447,13 @@ impl Mesh {
         self.local = Some(local(&self.plan, self.ports.first, self.folder.path()));
     }
 
+    /// The most resident memory that a node's process has had.
+    pub fn peak_resident_bytes(&self, node: usize) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.nodes[node].pid)).expect("the node runs");
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        kib.expect("a peak").trim().parse::<u64>().expect("a number") << 10
+    }
+
     /// A number that a node tells in a section of INFO.
     pub fn info(&self, node: usize, section: &str, field: &str) -> u64 {
         let Ok(Reply::Bulk(text)) = self.ask(node, &["INFO", section, "node"]) else {

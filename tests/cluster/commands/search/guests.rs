@@ -83,12 +83,6 @@ fn a_cursor_loads_each_page_from_the_heads_that_have_its_keys_by_then() {
     assert!(rows.into_iter().eq((200..2499).map(|number| format!("[body {} n {number}]", body(number)))));
 }
 
-fn peak_resident_bytes(mesh: &Mesh) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[0].pid)).expect("the node runs");
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-    peak.expect("a peak").trim().parse::<u64>().expect("a number") << 10
-}
-
 #[test]
 fn sixty_four_clients_with_costly_queries_stay_near_the_memory_limit() {
     let mesh = node_with_client_memory("16MiB");
@@ -98,7 +92,7 @@ fn sixty_four_clients_with_costly_queries_stay_near_the_memory_limit() {
         "FT.AGGREGATE a * LOAD 1 @body WITHCURSOR COUNT 10",
         "FT.AGGREGATE a * LOAD 1 @body GROUPBY 1 @body",
     ];
-    let before = peak_resident_bytes(&mesh);
+    let before = mesh.peak_resident_bytes(0);
     let mut clients: Vec<Client> = (0..64).map(|_| connect(&mesh, 0)).collect();
     for (client, query) in clients.iter_mut().zip(queries.iter().cycle()) {
         client.send_lines(&[(*query).to_owned()]).expect("the node reads");
@@ -109,7 +103,7 @@ fn sixty_four_clients_with_costly_queries_stay_near_the_memory_limit() {
         assert!(reply.starts_with('[') || reply.starts_with("-OOM"), "{reply:.200}");
         cursors += u64::from(query.contains("WITHCURSOR") && reply.starts_with('['));
     }
-    let growth = peak_resident_bytes(&mesh) - before;
+    let growth = mesh.peak_resident_bytes(0) - before;
     assert!(growth < 96 * MIB, "the node grew by {} MiB", growth / MIB);
     // A query replies with its error before the heads have freed its rows.
     until("only the cursors hold memory", PATIENCE, || client_memory(&mesh) <= cursors * MIB);

@@ -62,7 +62,8 @@ fn flee_from_a_slow_disk(role: usize) -> Duration {
     let syncs = Syncs::build();
     let (mut mesh, roles) =
         three_nodes(syncs.preload(Plan::of(3, 2)).with("KEYVAL__ARCHIVE__MODE", "behind").with_faults(1));
-    let (slow, third) = (roles[role], roles[2]);
+    let slow = roles[role];
+    let third = roles[2];
     longest_wait(&mut mesh, third, |mesh| {
         syncs.delay(&mesh.nodes[slow].name, 800);
         until("the slow node has no replica", TIMEOUT, || !mesh.holders(third, KEY).contains(&slow));

@@ -103,11 +103,7 @@ fn ten_thousand_clients_with_full_pipelines_outwait_a_stall_within_the_client_me
     .unwrap();
     let plan = Plan::of(3, 2).with("KEYVAL__CLIENT__MEMORY_LIMIT", &format!("{LIMIT_MIB}MiB"));
     let (mesh, [_, _, live]) = three_nodes(plan);
-    let peak_mib = || {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[live].pid)).unwrap();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).unwrap();
-        peak.trim().parse::<u64>().unwrap() >> 10
-    };
+    let peak_mib = || mesh.peak_resident_bytes(live) >> 20;
     let mut clients: Vec<_> = (0..CLIENTS).map(|_| connect(&mesh, live)).collect();
     clients.iter_mut().for_each(|client| _ = client.ask(&["PING"]).unwrap());
     let before = peak_mib();

@@ -119,7 +119,7 @@ pub fn trim_backlog(mesh: &Mesh, size: Size) {
 pub fn too_many_bytes(mesh: &Mesh, size: Size) {
     let (client, max_memory, values) = (&mut connect(mesh, 1), size.pick(32, 200) * MIB, size.pick(800, 4_000));
     expect(client, &[(&format!("CONFIG SET maxmemory {max_memory};SET big:1 old"), "OK OK")]);
-    let peaks = || mesh.nodes.iter().map(|node| peak_resident_bytes(node.pid)).collect::<Vec<_>>();
+    let peaks = || (0..mesh.nodes.len()).map(|node| mesh.peak_resident_bytes(node) as usize).collect::<Vec<_>>();
     let before = peaks();
     let source =
         format!("local value = string.rep('x', {MIB}) for i=1,{values} do redis.call('SET','big:'..i,value) end");
@@ -134,10 +134,4 @@ pub fn too_many_bytes(mesh: &Mesh, size: Size) {
     assert!(growth.iter().all(|growth| *growth <= 2 * max_memory / MIB + 128), "the nodes grew by {growth:?} MiB");
     expect(client, &[("KEYS big:*;GET big:1", "[big:1] old"), ("MSETNX big:2 x big:3 x", "1")]);
     expect(client, &[("CONFIG SET maxmemory 0", "OK")]);
-}
-
-fn peak_resident_bytes(pid: i32) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the node runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the peak of a running process");
-    line.trim().trim_end_matches(" kB").parse::<usize>().expect("a size in KiB") << 10
 }
