@@ -220,7 +220,7 @@ pub enum BlockingStep {
     Await(#[serde(with = "keyval_types::span")] Duration),
     /// Takes the waiter out of line.
     Leave,
-    /// Only 0.7.0 sends it, to ask for the lost result of an attempt. The reply is `UNCERTAIN`.
+    /// Only 0.7.0 sends it, to ask for the lost result of an attempt.
     Recall(u64),
     /// Like `Join`, at the place in line that the coordinator's first client would have.
     JoinFor(FirstClient),

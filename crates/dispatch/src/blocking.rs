@@ -25,7 +25,7 @@ use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
 use keyval_types::Machine;
-use keyval_types::{Address, Database, Instant, Now};
+use keyval_types::{Address, Database, FeatureLevel, Instant, Now};
 
 pub use super::action::Interruption;
 use super::errors;
@@ -46,6 +46,10 @@ pub struct Config {
     pub id: WaiterId,
     /// The command as planned for its range.
     pub request: RangeRequest,
+    /// The connection's database.
+    pub database: Database,
+    /// The mesh's feature level.
+    pub level: FeatureLevel,
     /// Zero means forever.
     pub timeout: Duration,
     /// `client.park`. No refusal ends the command sooner.
@@ -147,10 +151,12 @@ impl Machine for BlockingCommand {
 
 impl BlockingCommand {
     /// A command that has not been attempted yet.
-    pub fn new(Config { id, request, timeout, park }: Config, now: Instant) -> Self {
+    pub fn new(Config { id, request, database, level, timeout, park }: Config, now: Instant) -> Self {
+        // A head of 0.7.0 ignores the number of an attempt, and would run it twice. A coordinator sends none.
+        let may_attempt = !request.write || level >= FeatureLevel::NUMBERED_POPS;
         Self {
             id,
-            to: request.to,
+            to: if may_attempt { request.to } else { Address::Coordinator(database) },
             arguments: request.words,
             writes: request.write,
             timeout_at: (!timeout.is_zero() && timeout <= MAX_TIMEOUT).then(|| now + timeout),

@@ -32,6 +32,8 @@ impl Case {
         let config = Config {
             id: WaiterId { incarnation: Incarnation(1), client: 7, first_attempt: 0 },
             request: RangeRequest::command(RangeId(0), words, true),
+            database: Database::ZERO,
+            level: FeatureLevel::NUMBERED_POPS,
             timeout: Duration::from_millis(timeout_ms),
             park: Duration::ZERO,
         };

@@ -416,11 +416,10 @@ impl ChangeLog {
         self.put_collection(target.hint(key), key, Stored::Header { id, meta: large.meta() }, entry.expires_ms);
     }
 
-    /// Stages the receipt without a name. A head of 0.7.0 that finds it knows that a pop has left
-    /// no receipt, and so never claims that a pop with a lost reply took nothing.
-    pub fn put_missing_receipt_mark(&mut self) {
-        let mark = Element { subkey: b"", value: DataRef::Among(b"missing"), expires_ms: None };
-        self.put_element(CollectionId::RECEIPTS, mark);
+    /// Stages a receipt, which replaces one of the same name. See [`Keyspace::receipt`].
+    pub fn put_receipt(&mut self, name: &[u8], value: &[u8]) {
+        let receipt = Element { subkey: name, value: DataRef::Among(value), expires_ms: None };
+        self.put_element(CollectionId::RECEIPTS, receipt);
     }
 
     /// Stages a record of the ledger, which replaces one of the same name.

@@ -76,6 +76,16 @@ impl Keyspace {
         self.large.orphaned().elements
     }
 
+    /// Looks up a receipt, which is the result of a blocking pop for a node of 0.7.0.
+    pub fn receipt(&self, name: &[u8]) -> Option<&[u8]> {
+        Some(self.large.get(CollectionId::RECEIPTS)?.get(name)?.value.slice())
+    }
+
+    /// The memory of all receipts.
+    pub fn receipt_memory(&self) -> usize {
+        self.large.get(CollectionId::RECEIPTS).map_or(0, |receipts| receipts.memory())
+    }
+
     /// Builds changes that delete up to `limit` receipts.
     pub(crate) fn sweep_receipts(&self, limit: Amount) -> Vec<Change> {
         self.large.sweep_receipts(limit)

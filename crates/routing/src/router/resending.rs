@@ -15,7 +15,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;
 use keyval_messages::request::{BatchKind, BlockingStep, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
-use keyval_types::{FeatureLevel, Generation, Incarnation, Instant, NodeId, RangeId};
+use keyval_types::{Generation, Incarnation, Instant, NodeId, RangeId};
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Entry};
@@ -100,11 +100,7 @@ pub(super) fn choose_numbered(commands: &mut [Entry]) {
 
 /// Whether a request recovers from a lost reply in its own way: by a commit record, or by running again.
 fn is_internal(request: &RangeRequest) -> bool {
-    request.operation != RangeOperation::Command && !is_attempt(request)
-}
-
-fn is_attempt(request: &RangeRequest) -> bool {
-    matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Attempt(_)))
+    !matches!(request.operation, RangeOperation::Command | RangeOperation::Blocking(_, BlockingStep::Attempt(_)))
 }
 
 fn is_prepare(request: &RangeRequest) -> bool {
@@ -118,13 +114,8 @@ impl Router {
         if numbering.has_id() {
             return true;
         }
-        let Some(dictionary) = self.dictionary().filter(|known| exactly_once::needs_numbers(known)) else {
-            return false;
-        };
-        let request = self.request(command);
-        // A head of 0.7.0 ignores the number of an attempt, and would run it twice.
-        let is_understood = !is_attempt(request) || dictionary.feature_level() >= FeatureLevel::NUMBERED_POPS;
-        numbering.is_wanted && is_understood || is_prepare(request)
+        let is_wanted = numbering.is_wanted || is_prepare(self.request(command));
+        is_wanted && self.dictionary().is_some_and(exactly_once::needs_numbers)
     }
 
     /// Whether a write in flight may be sent to a new head before the old one replies. A new head would not run a prepare, so

@@ -190,9 +190,9 @@ impl World {
     pub(crate) fn orphans(&self) -> Option<String> {
         self.places.iter().find_map(|place| {
             let node = place.node.as_ref()?;
-            // The mark of a missing receipt counts as an orphan, but stays while a node may ask for a receipt.
+            // Receipts count as orphans, but stay while a node may ask for one.
             let keeps_receipts = self.newest_dictionary()?.feature_level() < FeatureLevel::NUMBERED_POPS;
-            let most_kept = Amount { keys: usize::from(keeps_receipts), bytes: usize::MAX };
+            let most_kept = Amount { keys: if keeps_receipts { usize::MAX } else { 0 }, bytes: usize::MAX };
             let has_orphans = |keyspace: &Keyspace| {
                 keyspace.orphan_count() > Garbage::of(keyspace, std::iter::empty()).sweep_receipts(most_kept).len()
             };

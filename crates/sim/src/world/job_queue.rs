@@ -11,7 +11,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_resp as resp;
 use keyval_store::Machine;
-use keyval_types::{Address, Generation};
+use keyval_types::{Address, FeatureLevel, Generation};
 use rand::Rng;
 
 use super::patience::Sending;
@@ -204,6 +204,8 @@ impl World {
         let config = Config {
             id: connection.next_command,
             request: RangeRequest::command(range, arguments(&line).into(), true),
+            database: self.database,
+            level: self.dictionary(connection.host).map_or(FeatureLevel::OLDEST_LIVE, |it| it.feature_level()),
             timeout: Duration::from_secs(seconds),
             park: self.places[connection.host.0].spec.park,
         };
@@ -220,7 +222,7 @@ impl World {
         let pop = Pop {
             command,
             start: self.queue_generation(),
-            sending: self.sending(connection.host, ranges).map(Sending::of_pop),
+            sending: self.sending(connection.host, ranges),
             request: None,
             direct,
         };

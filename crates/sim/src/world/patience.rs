@@ -7,7 +7,7 @@ use keyval_dictionary::Dictionary;
 use keyval_engine::commands::signal::{is_unavailable, is_uncertain};
 use keyval_messages::client::Reply;
 use keyval_store::exactly_once;
-use keyval_types::{FeatureLevel, Incarnation, NodeId, RangeId};
+use keyval_types::{Incarnation, NodeId, RangeId};
 
 use super::{RequestOutcome, World};
 use crate::clock::Time;
@@ -27,14 +27,6 @@ pub(super) struct Sending {
     ranges: Option<Vec<RangeId>>,
     /// None if the node does not number the request's writes, so that any loss gives `UNCERTAIN`.
     restarts: Option<u64>,
-    level: FeatureLevel,
-}
-
-impl Sending {
-    /// The same for a blocking command, whose attempts are numbered only from some level on.
-    pub(super) fn of_pop(self) -> Self {
-        Self { restarts: self.restarts.filter(|_| self.level >= FeatureLevel::NUMBERED_POPS), ..self }
-    }
 }
 
 impl World {
@@ -44,8 +36,7 @@ impl World {
         let known = &process.known()?.dictionary;
         let (node, incarnation) = process.me();
         let restarts = numbers_writes(known, node).then(|| restarts_in(known, ranges.as_deref()));
-        let level = known.feature_level();
-        Some(Sending { node, incarnation, park: process.setup.park, start: self.now(), ranges, restarts, level })
+        Some(Sending { node, incarnation, park: process.setup.park, start: self.now(), ranges, restarts })
     }
 
     /// Reports an error that has come early without a cause.

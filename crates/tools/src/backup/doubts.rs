@@ -20,12 +20,14 @@ pub struct Doubts {
 }
 
 impl Doubts {
-    /// Takes the error that has left a command in doubt.
-    pub fn note(&mut self, error: &ClientError, options: &ConnectOptions) {
+    /// Takes the error that has left a command in doubt. `direct` is present if the connection was
+    /// to a node's own address. Any other may be that of a load balancer, which also turns
+    /// connections away while its nodes only stall.
+    pub fn note(&mut self, error: &ClientError, direct: Option<&ConnectOptions>) {
         let now = Instant::now();
         self.last = Some(now);
         if let ClientError::Io { at, .. } = error
-            && !has_exited(at, options)
+            && !direct.is_some_and(|options| has_exited(at, options))
         {
             self.last_abandoned = Some(now);
         }
@@ -45,5 +47,27 @@ fn has_exited(address: &str, options: &ConnectOptions) -> bool {
             matches!(error.kind(), ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof)
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_refused_connection_shortens_the_wait_only_at_the_address_of_a_node() {
+        let options = ConnectOptions { password: None, patience: Duration::from_secs(5) };
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        drop(listener);
+        let error = options.connect(&address).map(drop).unwrap_err();
+        let park = Duration::from_secs(30);
+        for (direct, waits_long) in [(Some(&options), false), (None, true)] {
+            let mut doubts = Doubts::default();
+            doubts.note(&error, direct);
+            assert_eq!(doubts.time_left(park) > 2 * park, waits_long);
+        }
     }
 }

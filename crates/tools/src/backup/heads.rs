@@ -120,7 +120,7 @@ impl<'a> Heads<'a> {
             }
         }
         for error in errors.into_values() {
-            self.doubts.note(error, self.connection.connect_options());
+            self.doubts.note(error, self.is_direct.then(|| self.connection.connect_options()));
             self.idle_clients.clear();
         }
         outcomes

@@ -223,10 +223,9 @@ impl Target {
     /// Sends a write that may be repeated. When this returns, no earlier attempt can be applied any more.
     pub fn write(&mut self, database: Database, arguments: &[impl AsRef<[u8]>]) -> Result<()> {
         let mut doubts = Doubts::default();
-        let options = self.options.clone();
         self.retry(database, |client| {
             let reply = client.send(&command(arguments)).and_then(|()| receive(client));
-            reply.inspect_err(|error| doubts.note(error, &options))
+            reply.inspect_err(|error| doubts.note(error, None))
         })?;
         thread::sleep(doubts.time_left(self.park)); // deliberate delay: see `Doubts`
         Ok(())

@@ -11,7 +11,7 @@ use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_store::{Machine, router};
-use keyval_types::Instant;
+use keyval_types::{FeatureLevel, Instant};
 use tokio::sync::oneshot;
 
 use super::Core;
@@ -107,7 +107,9 @@ impl Blocking {
         let incarnation = core.node.me.incarnation;
         let first_attempt = self.next_attempt;
         let id = WaiterId { incarnation, client: core.client.id, first_attempt };
-        let config = Config { id, request, timeout, park: core.node.settings.park() };
+        let level = core.node.published().map_or(FeatureLevel::OLDEST_LIVE, |it| it.dictionary.feature_level());
+        let database = core.connection.database();
+        let config = Config { id, request, database, level, timeout, park: core.node.settings.park() };
         self.command = Some(Box::new(BlockingCommand::new(config, core.node.now().instant)));
         core.suspension = Suspension::Waiting;
         self.step(core, listening, Input::Timer, context);

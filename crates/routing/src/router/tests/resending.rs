@@ -4,7 +4,6 @@ use keyval_messages::request::{BlockingStep, RangeOperation, WaiterId};
 
 use super::*;
 use crate::router::resending::is_head_lost;
-use keyval_types::FeatureLevel;
 
 const IN_DOUBT: Attempt = Attempt::InDoubt(Generation(1));
 
@@ -65,15 +64,11 @@ fn internal_requests_are_not_numbered() {
 }
 
 #[test]
-fn an_attempt_of_a_blocking_command_is_numbered_once_every_head_understands_that() {
+fn an_attempt_of_a_blocking_command_is_numbered() {
     let waiter = WaiterId { incarnation: INCARNATION, client: 1, first_attempt: 0 };
     let attempt =
         RangeRequest { operation: RangeOperation::Blocking(waiter, BlockingStep::Attempt(0)), ..request("a", true) };
-    for (level, is_numbered) in [(FeatureLevel::OLDEST_LIVE, false), (FeatureLevel::NUMBERED_POPS, true)] {
-        let mut case = Case::new(None);
-        case.step(adopt(dictionary(1, Some(TWO)).with_feature_level(level)));
-        assert_eq!(ids(&case.submit(1, std::slice::from_ref(&attempt)))[0].is_some(), is_numbered);
-    }
+    assert!(ids(&Case::new(Some(TWO)).submit(1, &[attempt]))[0].is_some());
 }
 
 #[test]

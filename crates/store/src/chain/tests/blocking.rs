@@ -271,22 +271,26 @@ fn a_resent_attempt_takes_one_element_whether_or_not_its_first_send_was_replicat
 }
 
 #[test]
-fn a_pop_leaves_a_mark_for_the_heads_of_0_7_0_which_goes_after_the_upgrade() {
+fn a_node_of_0_7_0_recalls_its_pops_at_the_next_head_until_the_upgrade_ends() {
     let mut mesh = TestMesh::at_level(FeatureLevel::OLDEST_LIVE, (2, 2), unthrottled(), 1).chained(&[A, B]);
-    let marks = |mesh: &TestMesh| {
-        let mut keys = Vec::new();
-        let keyspace = mesh.nodes[&B].store.keyspace(R).expect("a replica");
-        keyspace.for_each_record(|record| keys.push(record.to_change()));
-        keys.iter()
-            .filter(|it| matches!(ChangeRef::from(*it), ChangeRef::PutElement(key, ..) if key == 4_u64.to_be_bytes()))
-            .count()
+    let recall = |mesh: &mut TestMesh, client| {
+        let request = RangeRequest::blocking(R, waiter(client), BlockingStep::Recall(0));
+        let ticket = mesh.send(B, RangeRequest { write: true, ..request });
+        mesh.blocking_reply(ticket).expect("a reply")
     };
-    mesh.execute(A, "RPUSH k a");
+    let receipts = |mesh: &TestMesh| mesh.nodes[&B].store.keyspace(R).expect("a replica").orphan_count();
+    mesh.execute(A, "RPUSH k a b");
     assert_eq!(mesh.attempt(A, 1, 0, "BLPOP k 0"), popped("k", "a"));
+    mesh.hand_over(&[B]);
+    assert_eq!(recall(&mut mesh, 1), popped("k", "a"));
+    let not_applied = BlockingReply::Result(Reply::Simple("NOTAPPLIED".into()));
+    assert_eq!(recall(&mut mesh, 2), not_applied);
+    assert_eq!(mesh.attempt(B, 2, 0, "BLPOP k 0"), not_applied, "the attempt arrives after its recall");
+    assert_eq!(mesh.attempt(B, 2, 1, "BLPOP k 0"), popped("k", "b"));
     mesh.pass_time(Duration::from_secs(1));
-    assert_eq!(marks(&mesh), 1);
+    assert_eq!(receipts(&mesh), 2);
     mesh.apply(&Command::RaiseFeatureLevel(FeatureLevel::NUMBERED_POPS));
     mesh.adopt_all();
     mesh.pass_time(Duration::from_secs(1));
-    assert_eq!(marks(&mesh), 0);
+    assert_eq!(receipts(&mesh), 0);
 }

@@ -7,6 +7,7 @@
 //! - An attempt does not run while earlier waiters are entitled to all that one of its keys holds.
 //! - Waking is a hint. Whatever loses a waiter, such as a change of head, makes it attempt again.
 
+mod receipts;
 mod waiters;
 
 use std::time::Duration;
@@ -23,6 +24,7 @@ pub(super) use waiters::Waiters;
 #[cfg(test)]
 pub(in crate::chain) use waiters::{BACKLOG, GRACE, MAX_IN_TURN};
 
+use self::receipts::Receipts;
 use self::waiters::Role;
 use super::execute::{Blocked, Invocation, Operation, Status, respond, take_reply};
 use super::{Executor, ReplyTo};
@@ -85,10 +87,13 @@ impl Executor {
             self.execute_with(replication, invocation, reply, ctx, |executor, replication, reply, ctx| {
                 let response;
                 (response, update) = match step {
-                    BlockingStep::Attempt(_) => executor.attempt(replication, invocation, caller, command, ctx)?,
+                    BlockingStep::Attempt(number) => executor.attempt(replication, invocation, (caller, number), command, ctx)?,
                     BlockingStep::Join => executor.join(invocation, (caller, None), command, ctx),
                     BlockingStep::JoinFor(first) => executor.join(invocation, (caller, Some(first)), command, ctx),
-                    BlockingStep::Recall(_) => (errors::uncertain().into(), Update::None),
+                    BlockingStep::Recall(number) => {
+                        let receipts = executor.receipts(replication, (caller, number), ctx);
+                        (receipts.map_or_else(errors::uncertain, |it| it.recall(ctx)).into(), Update::None)
+                    }
                     BlockingStep::Await(_) | BlockingStep::Leave => {
                         (known.expect("it was set above").into(), Update::None)
                     }
@@ -109,7 +114,7 @@ impl Executor {
         &mut self,
         replication: &mut Replication,
         invocation: &Invocation<'_>,
-        caller: Caller,
+        (caller, number): (Caller, u64),
         command: Args<'a>,
         ctx: &mut Context,
     ) -> Result<(Response, Update<'a>), Blocked> {
@@ -117,6 +122,9 @@ impl Executor {
         let Some(call) = Call::new(command).filter(|call| call.may_block()) else {
             return Ok((errors::syntax().into(), Update::None));
         };
+        if let Some(result) = self.receipts(replication, (caller, number), ctx).and_then(|it| it.find()) {
+            return Ok((result.into(), Update::None));
+        }
         if let Some(objection) = self.ranges[range].objection(invocation, ctx) {
             return Ok((objection.into(), Update::Leave));
         }
@@ -128,9 +136,12 @@ impl Executor {
             match take_reply(reply) {
                 Response::Reply(Reply::Null | Reply::NullArray) if !conditions.is_empty() => {}
                 response => {
-                    let may_be_recalled = ctx.shared.env.mesh.feature_level() < FeatureLevel::NUMBERED_POPS;
-                    if may_be_recalled && call.command.writes() && !ctx.shared.change_log().is_empty() {
-                        ctx.shared.change_log().put_missing_receipt_mark();
+                    if let Response::Reply(result) = &response
+                        && !ctx.shared.change_log().is_empty()
+                        && call.command.writes()
+                        && let Some(receipts) = self.receipts(replication, (caller, number), ctx)
+                    {
+                        receipts.keep(result, ctx);
                     }
                     return Ok((response, Update::Leave));
                 }
@@ -140,6 +151,13 @@ impl Executor {
         let blocked =
             if is_presumed { BlockingReply::Presumed } else { BlockingReply::Blocked(resolved_ids(&conditions)) };
         Ok(self.enter_line((caller, Role::Client(call.demand())), conditions, blocked.into(), ctx))
+    }
+
+    /// None once the mesh has no node of 0.7.0.
+    fn receipts(&self, replication: &Replication, (caller, attempt): (Caller, u64), ctx: &Context) -> Option<Receipts<'_>> {
+        let keyspace = &self.ranges[caller.range].keyspace;
+        let receipts = Receipts { keyspace, sequence: replication.log().next_sequence(), caller, attempt };
+        (ctx.shared.env.mesh.feature_level() < FeatureLevel::NUMBERED_POPS).then_some(receipts)
     }
 
     /// Adds a coordinator to the wait queues of some keys in one range. It is woken at once if one of the keys is ready.
