@@ -1,7 +1,7 @@
 //! The id of a numbered command (guard G28 in docs/internals/protocol.md).
 //!
 //! It is sent as seven big-endian 64-bit numbers: node, incarnation, source, number, low-water mark, dictionary version and attempt. The
-//! attempt is 0 for the first, 1 for a repeat, and otherwise 2 plus the generation of [`Attempt::InDoubt`].
+//! attempt is 0 for the first, 1 for a repeat, 2 for a recall, and otherwise 2 plus the generation of [`Attempt::InDoubt`].
 
 use bytes::Bytes;
 use keyval_types::{Generation, Incarnation, NodeId, Version};
@@ -44,6 +44,9 @@ pub enum Attempt {
     Repeat,
     /// One has an unknown outcome. The range had at least this generation when the command was first sent.
     InDoubt(Generation),
+    /// One has an unknown outcome, and the head must only look it up in its reply log. A head of 0.7.0
+    /// does that too, because it reads this as a generation before the first.
+    Recall,
 }
 
 /// Names a command in the mesh, with what a head needs to run it at most once.
@@ -67,6 +70,7 @@ impl WriteId {
         let attempt = match self.attempt {
             Attempt::First => 0,
             Attempt::Repeat => 1,
+            Attempt::Recall => 2,
             Attempt::InDoubt(generation) => 2 + generation.0,
         };
         let Sender { node, incarnation, source } = self.sender;
@@ -84,6 +88,7 @@ impl WriteId {
         let attempt = match attempt {
             0 => Attempt::First,
             1 => Attempt::Repeat,
+            2 => Attempt::Recall,
             _ => Attempt::InDoubt(Generation(attempt - 2)),
         };
         let is_valid = low_water <= number && number < u64::MAX / 2;

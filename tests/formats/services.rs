@@ -1,7 +1,7 @@
 //! The messages between the services, and between the brokers, of two nodes.
 
 use keyval_messages::monitoring::ReportRequest;
-use keyval_messages::node::clients::{ActOnClients, ClientEffect, ClientPage, SelectClients};
+use keyval_messages::node::clients::{ActOnClients, ClientEffect, ClientPage, ControlClients, SelectClients};
 use keyval_messages::node::evidence::{Combination, EvidenceReport, Examples, GetKeyUses, KeyUse, Shape, Usage};
 use keyval_messages::node::group_change::Pattern;
 use keyval_messages::node::load::{
@@ -91,6 +91,14 @@ fn calls_and_notices_keep_their_bytes() {
     ];
     let messages = calls.into_iter().flatten().chain(notices.map(ServiceMessage::Notice));
     assert_eq!(lines(messages.map(NodeMessage::Service)), include_str!("golden/services.txt"));
+}
+
+#[test]
+fn the_control_of_clients_keeps_its_bytes() {
+    let pause = ControlClients::Pause { length: std::time::Duration::from_millis(1_500), holds_reads: true };
+    let calls = [pause, ControlClients::Unpause, ControlClients::Disconnect];
+    let messages = calls.into_iter().flat_map(|control| call(control, ServiceResponse::TaskDone(Ok(()))));
+    assert_eq!(lines(messages.map(NodeMessage::Service)), include_str!("golden/control_clients.txt"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! What the causal order of pipelines costs a bulk load that alternates values and references on one connection.
 //!
-//! The same load runs on a mesh with the default `client.ordering`, and on one that orders only the commands of each range.
+//! The same load runs on a mesh with `client.ordering = "causal"`, and on one that orders only the commands of each range.
 
 use super::contest::{Entry, case, contest};
 use super::load::Load;

@@ -1,15 +1,13 @@
 //! What a handler returns to the session: a reply, and perhaps an action that only the session can perform.
 
-use std::time::Duration;
-
 use keyval_acl::UserEdit;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
+use keyval_messages::node::clients::ControlClients;
 use keyval_types::NodeId;
 
 use crate::measurements::{LatencyEvent, LogKind};
 use crate::replica_wait::Wait;
-use crate::state::PauseMode;
 
 /// The outcome of a command that the session answers by itself.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,10 +35,6 @@ pub(super) fn ran(result: Result<Reply, Reply>) -> CommandOutcome {
 pub enum Action {
     /// Closes the connections with these ids.
     Kill(Vec<u64>),
-    /// Holds commands for this long.
-    Pause(Duration, PauseMode),
-    /// Ends a pause.
-    Unpause,
     /// Acts on the users.
     Acl(AclAction),
     /// Ends the blocking command of the connection with this id.
@@ -67,6 +61,10 @@ pub enum Interruption {
 pub enum ServerAction {
     /// Commits the changes. The reply waits until they are in effect.
     Configure(Vec<ConfigChange>),
+    /// Like `Configure`, for the changes that replace this node as the primary of Sentinel clients.
+    FailOver(NodeId, Vec<ConfigChange>),
+    /// Begins or ends a pause of the clients. The reply waits until that is in effect.
+    Pause(ControlClients),
     /// Restarts the counters of `INFO` from zero.
     ResetStats,
     /// Empties one of this node's command logs.

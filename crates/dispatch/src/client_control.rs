@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
+use keyval_messages::node::clients::ControlClients;
 use keyval_resp as resp;
 
 pub use super::action::Action;
-use super::action::{CommandOutcome, Interruption, ran};
+use super::action::{CommandOutcome, Interruption, ServerAction, ran};
 use super::client_filter::ClientFilter;
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
@@ -41,7 +42,7 @@ pub(super) const PAUSE: Spec = Spec {
     name: "client|pause",
     arity: -3,
     since: "3.0.0",
-    summary: "Holds the commands, or only the writes, of this node's clients for some milliseconds.",
+    summary: "Holds the commands, or only the writes, of all clients for some milliseconds.",
     work: Work::Connection(|_, view, args| pause(view, &args[2..]).map_or_else(CommandOutcome::from, acknowledge)),
     ..ADMIN
 };
@@ -51,7 +52,7 @@ pub(super) const UNPAUSE: Spec = Spec {
     arity: 2,
     since: "6.2.0",
     summary: "Ends a CLIENT PAUSE.",
-    work: Work::Connection(|_, _, _| acknowledge(Action::Unpause)),
+    work: Work::Connection(|_, _, _| ServerAction::Pause(ControlClients::Unpause).then(Reply::ok())),
     ..ADMIN
 };
 
@@ -173,7 +174,11 @@ fn pause(view: &View, options: &[Bytes]) -> Result<Action, Reply> {
         Some(ms) if ms.checked_add_unsigned(view.now.wall_ms).is_none() => {
             Err(Reply::error("ERR timeout is out of range"))
         }
-        Some(ms) => Ok(Action::Pause(Duration::from_millis(ms.unsigned_abs()), mode)),
+        Some(ms) => {
+            let length = Duration::from_millis(ms.unsigned_abs());
+            let pause = ControlClients::Pause { length, holds_reads: mode == PauseMode::All };
+            Ok(Action::Server(ServerAction::Pause(pause)))
+        }
     }
 }
 

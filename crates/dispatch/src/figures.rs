@@ -1,14 +1,19 @@
 //! The figures that `INFO` reports, and how those of several nodes become those of one server.
 //!
-//! - Counters and clients are added up.
+//! - Counters and clients are added up. A counter keeps what a node has counted before it failed.
+//! - A client is refused when its own node is full, so `connected_clients` is the same part of
+//!   `maxclients` as on the fullest node.
 //! - Memory is that of one copy of the data. A write is refused when any node that stores its key is
 //!   full, so `used_memory` is the same part of `maxmemory` as on the fullest node.
 //! - The rest, and the fields that only keyval has, stay those of the asked node.
+
+use std::collections::BTreeMap;
 
 use keyval_control::data_size::DataSize;
 use keyval_dictionary::Dictionary;
 use keyval_messages::node::figures::{CommandFigures, NodeFigures};
 use keyval_messages::pubsub::Topic;
+use keyval_types::NodeId;
 
 use crate::measurements::{CommandStats, Histogram};
 use crate::view::NodeStats;
@@ -47,8 +52,13 @@ pub struct Figures {
 /// How a number of the mesh follows from those of its nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rule {
+    /// The sum over the nodes that are up.
     Sum,
+    /// The sum over all nodes that have been asked, in all their lives.
+    Counter,
     Max,
+    /// It follows from other numbers.
+    Derived,
     /// That of the fullest node, scaled to one copy of the data.
     Memory,
 }
@@ -85,7 +95,7 @@ numbers! {
     Memory "system": |it| it.facts.system_bytes;
     Sum "client_bytes": |it| it.facts.client_bytes;
     Sum "clients": |it| it.facts.clients;
-    Sum "max_clients": |it| it.facts.max_clients;
+    Derived "max_clients": |it| it.facts.max_clients;
     Sum "blocked": |it| it.facts.blocked_clients;
     Sum "watching": |it| it.totals.watching;
     Sum "with_timeout": |it| it.totals.with_timeout;
@@ -99,26 +109,93 @@ numbers! {
     Sum "patterns": |it| it.facts.pubsub.names[Topic::Pattern as usize];
     Sum "shard_channels": |it| it.facts.pubsub.names[Topic::ShardChannel as usize];
     Sum "prefixes": |it| it.facts.pubsub.names[Topic::Prefix as usize];
-    Sum "connections": |it| it.facts.connections;
-    Sum "refused": |it| it.facts.connections_refused;
-    Sum "commands": |it| it.facts.commands;
+    Counter "connections": |it| it.facts.connections;
+    Counter "refused": |it| it.facts.connections_refused;
+    Counter "commands": |it| it.facts.commands;
     Sum "command_rate": |it| it.facts.commands_per_second;
-    Sum "bytes_in": |it| it.facts.bytes_in;
-    Sum "bytes_out": |it| it.facts.bytes_out;
+    Counter "bytes_in": |it| it.facts.bytes_in;
+    Counter "bytes_out": |it| it.facts.bytes_out;
     Sum "rate_in": |it| it.facts.bytes_in_per_second;
     Sum "rate_out": |it| it.facts.bytes_out_per_second;
-    Sum "expired": |it| it.facts.expired;
-    Sum "expired_fields": |it| it.expired_fields;
-    Sum "evicted": |it| it.facts.evicted;
-    Sum "clients_evicted": |it| it.facts.clients_evicted;
-    Sum "push_overflows": |it| it.facts.push_overflows;
-    Sum "hits": |it| it.facts.hits;
-    Sum "misses": |it| it.facts.misses;
+    Counter "expired": |it| it.facts.expired;
+    Counter "expired_fields": |it| it.expired_fields;
+    Counter "evicted": |it| it.facts.evicted;
+    Counter "clients_evicted": |it| it.facts.clients_evicted;
+    Counter "push_overflows": |it| it.facts.push_overflows;
+    Counter "hits": |it| it.facts.hits;
+    Counter "misses": |it| it.facts.misses;
     Max "unarchived": |it| it.facts.unarchived_changes;
 }
 
 fn number(peer: &NodeFigures, name: &str) -> u64 {
     peer.numbers.get(name).copied().unwrap_or(0)
+}
+
+/// The counters that are no [`Number`].
+const CPU_COUNTERS: [&str; 2] = ["user_us", "system_us"];
+
+/// What a node knows of the others.
+#[derive(Clone, Debug, Default)]
+pub struct Peers {
+    /// The last answer of each, with the statistics of commands from the last that had them.
+    last: BTreeMap<NodeId, NodeFigures>,
+    up: Vec<NodeId>,
+    /// By how much their counters have risen from answer to answer.
+    gained: NodeFigures,
+}
+
+impl Peers {
+    /// Takes a node's answer.
+    pub fn record(&mut self, node: NodeId, mut new: NodeFigures) {
+        let mut old = self.last.remove(&node).unwrap_or_default();
+        let gained = &mut self.gained;
+        let counters = NUMBERS.iter().filter(|entry| entry.rule == Rule::Counter).map(|entry| entry.name);
+        for name in counters.chain(CPU_COUNTERS) {
+            add(gained.numbers.entry(name.into()).or_default(), gain(number(&old, name), number(&new, name)));
+        }
+        add_gains(&mut gained.errors, &old.errors, &new.errors);
+        add_gains(&mut gained.denials, &old.denials, &new.denials);
+        for (name, command) in &new.commands {
+            let before = old.commands.remove(name).unwrap_or_default();
+            add_command_gains(gained.commands.entry(name.clone()).or_default(), &before, command);
+        }
+        new.commands.append(&mut old.commands);
+        self.last.insert(node, new);
+    }
+
+    /// Only these nodes count in the gauges.
+    pub fn set_up(&mut self, up: Vec<NodeId>, dictionary: &Dictionary) {
+        self.last.retain(|node, _| dictionary.roster.contains_key(node));
+        self.up = up;
+    }
+
+    /// Starts the counters from zero, as the nodes that are up are about to.
+    pub fn reset(&mut self) {
+        self.gained = NodeFigures::default();
+        self.last.retain(|node, _| !self.up.contains(node));
+    }
+}
+
+/// A counter that has fallen has started from zero, because its node has restarted.
+fn gain(old: u64, new: u64) -> u64 {
+    new.checked_sub(old).unwrap_or(new)
+}
+
+fn add_gains<K: Clone + Ord>(sums: &mut BTreeMap<K, u64>, old: &BTreeMap<K, u64>, new: &BTreeMap<K, u64>) {
+    for (key, count) in new {
+        add(sums.entry(key.clone()).or_default(), gain(old.get(key).copied().unwrap_or(0), *count));
+    }
+}
+
+fn add_command_gains(sum: &mut CommandFigures, old: &CommandFigures, new: &CommandFigures) {
+    add(&mut sum.calls, gain(old.calls, new.calls));
+    add(&mut sum.total_ns, gain(old.total_ns, new.total_ns));
+    add(&mut sum.rejected, gain(old.rejected, new.rejected));
+    add(&mut sum.failed, gain(old.failed, new.failed));
+    let buckets = |command: &CommandFigures| command.latencies.iter().copied().collect::<BTreeMap<_, _>>();
+    let mut latencies = buckets(sum);
+    add_gains(&mut latencies, &buckets(old), &buckets(new));
+    sum.latencies = latencies.into_iter().collect();
 }
 
 impl Figures {
@@ -147,36 +224,44 @@ impl Figures {
     }
 
     /// Makes these figures of one node those of its mesh. `table_name` finds a command's name in the table.
-    pub fn add_peers<'a>(
+    pub fn add_peers(
         &mut self,
-        peers: impl Iterator<Item = &'a NodeFigures> + Clone,
+        peers: &Peers,
         dictionary: &Dictionary,
         table_name: impl Fn(&str) -> Option<&'static str>,
     ) {
-        self.merge_memory(peers.clone(), dictionary);
-        for peer in peers {
-            for entry in NUMBERS {
-                let [own, other] = [(entry.get)(self), number(peer, entry.name)];
-                match entry.rule {
-                    Rule::Sum => (entry.set)(self, own.saturating_add(other)),
-                    Rule::Max => (entry.set)(self, own.max(other)),
-                    Rule::Memory => {}
-                }
+        let up = peers.up.iter().filter_map(|node| peers.last.get(node));
+        let gained = &peers.gained;
+        let own_clients = (self.facts.clients, self.facts.max_clients);
+        self.merge_memory(up.clone(), dictionary);
+        for entry in NUMBERS {
+            let own = (entry.get)(self);
+            let others = up.clone().map(|peer| number(peer, entry.name));
+            match entry.rule {
+                Rule::Sum => (entry.set)(self, others.fold(own, u64::saturating_add)),
+                Rule::Counter => (entry.set)(self, own.saturating_add(number(gained, entry.name))),
+                Rule::Max => (entry.set)(self, others.fold(own, u64::max)),
+                Rule::Derived | Rule::Memory => {}
             }
-            let facts = &mut self.facts;
-            facts.archive_failing |= number(peer, "archive_failing") > 0;
-            facts.cpu_user_s += number(peer, "user_us") as f64 / 1e6;
-            facts.cpu_system_s += number(peer, "system_us") as f64 / 1e6;
-            for (code, count) in &peer.errors {
-                add(facts.errors.entry(code.clone()).or_default(), *count);
-            }
-            for reason in DENIALS {
-                add(facts.acl_denials.entry(reason).or_default(), peer.denials.get(reason).copied().unwrap_or(0));
-            }
-            for (name, command) in &peer.commands {
-                if let Some(name) = table_name(name) {
-                    add_command(facts.command_stats.entry(name).or_default(), command);
-                }
+        }
+
+        let facts = &mut self.facts;
+        let clients =
+            up.clone().map(|peer| (number(peer, "clients"), number(peer, "max_clients"))).chain([own_clients]);
+        let limits = clients.filter_map(|(count, limit)| limit.saturating_mul(facts.clients).checked_div(count));
+        facts.max_clients = limits.min().unwrap_or(facts.max_clients);
+        facts.archive_failing |= up.clone().any(|peer| number(peer, "archive_failing") > 0);
+        facts.cpu_user_s += number(gained, "user_us") as f64 / 1e6;
+        facts.cpu_system_s += number(gained, "system_us") as f64 / 1e6;
+        for (code, count) in &gained.errors {
+            add(facts.errors.entry(code.clone()).or_default(), *count);
+        }
+        for reason in DENIALS {
+            add(facts.acl_denials.entry(reason).or_default(), gained.denials.get(reason).copied().unwrap_or(0));
+        }
+        for (name, command) in &gained.commands {
+            if let Some(name) = table_name(name) {
+                add_command(facts.command_stats.entry(name).or_default(), command);
             }
         }
     }

@@ -8,7 +8,7 @@ pub use crate::discovery::{
     Handshake, counts_as_use, first_use, is_probe, lists_replicas, primary_in_use, record_of, replica_role,
     standalone_refusal,
 };
-pub use crate::discovery::{Roles, basis, is_discovery, pending_record, switch_message};
+pub use crate::discovery::{Roles, Topology, basis, is_discovery, pending_record};
 use crate::discovery::{SWITCH_CHANNEL, library};
 use crate::pubsub::check_subscriber;
 use crate::spec::Spec;
@@ -47,7 +47,7 @@ const EVENTS: [&str; 14] = [
 ];
 
 /// Turns Lettuce's `PSUBSCRIBE *` into a subscription that needs no login. Lettuce cannot connect without it, and means by it the
-/// events of a sentinel, of which `+switch-master` is the only one here.
+/// events of a sentinel, of which it needs only `+switch-master`.
 pub fn narrow_subscription(state: &ConnectionState, arguments: &mut [Bytes]) {
     if let [command, pattern] = arguments
         && command.eq_ignore_ascii_case(b"psubscribe")

@@ -70,6 +70,8 @@ pub fn runs_alone(spec: &Spec) -> bool {
             | "bgrewriteaof"
             | "shutdown"
             | "client|no-touch"
+            | "client|pause"
+            | "client|unpause"
             | "sentinel|failover"
     ) || matches!(need(spec), Some(Need::Statistics | Need::Logs))
 }

@@ -77,6 +77,8 @@ bugs! {
     LowWaterEarly "low-water-early" "G29: a session lets the replicas forget a write that it may still send again",
     ReadNotNumbered "read-not-numbered" "G28: a read is repeated behind a later write of its pipeline",
     StageSkipped "stage-skipped" "G31: a reference starts before the values ahead of it are acknowledged",
+    ShardOvertakes "shard-overtakes" "G31: in strict order, a command starts beside an earlier one for another shard",
+    ReadBeforeResend "read-before-resend" "G31: a read keeps its reply although an earlier write of its pipeline runs again",
     FailureForgotten "failure-forgotten" "G31: a reference runs although a value ahead of it has failed",
     TermsAtOnce "terms-at-once" "G32: a new failure timeout or replication factor applies at once, without a transition",
     WindowSlides "window-slides" "write-behind: the flush window restarts with each range that changes",

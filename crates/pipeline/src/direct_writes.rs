@@ -2,9 +2,11 @@
 //! its shard meanwhile, the router sends them to the next head, which answers from its reply log or
 //! runs them (guard G28 in docs/internals/protocol.md).
 
+use bytes::BytesMut;
 use keyval_faults::planted::{self, Bug};
+use keyval_store::direct::DirectCall;
 use keyval_store::exactly_once::{Attempt, WriteId};
-use keyval_store::router::raw::{RawCommands, RawLists};
+use keyval_store::router::raw::{RawCommands, RawLists, RawReply};
 use keyval_types::{ShardId, Version};
 
 use crate::worker::WorkerState;
@@ -44,6 +46,21 @@ impl DirectWrites {
         &mut self.kept[index]
     }
 
+    /// Keeps a command that has replied at once behind writes to its shard, because it may have to run again if they do.
+    #[inline]
+    pub fn keep_answered(
+        &mut self,
+        shard: ShardId,
+        call: DirectCall<'_>,
+        place: u32,
+        encode: impl FnOnce(&mut BytesMut),
+    ) {
+        if let Some(list) = self.kept.iter_mut().find(|list| list.shard == shard) {
+            list.push(call.call, call.range(), call.call.command.writes(), place, None, encode);
+            list.commands.last_mut().expect("it was just added").reply = Some(RawReply::Kept);
+        }
+    }
+
     /// Notes that the outcome of a write is unknown. Returns false if it cannot be resent.
     pub fn note_lost(&mut self, place: u32) -> bool {
         let is_numbered = !self.kept.is_empty();
@@ -58,8 +75,9 @@ impl DirectWrites {
             return;
         }
         while let Some(mut list) = self.kept.pop() {
-            if list.commands.iter().any(|write| self.lost.contains(&write.place)) {
-                list.commands.retain(|write| self.lost.contains(&write.place));
+            if let Some(first) = list.commands.iter().position(|write| self.lost.contains(&write.place)) {
+                list.commands.drain(..first);
+                list.commands.retain(|command| command.reply.is_some() || self.lost.contains(&command.place));
                 list.were_direct = true;
                 resend(list);
             } else {

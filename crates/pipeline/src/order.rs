@@ -5,6 +5,9 @@
 //!
 //! This is the only place that orders commands across ranges. A router, a head and a coordinator keep the order of one range each.
 //!
+//! In strict order, consecutive commands share a stage if they are for one range. Several short stages
+//! go to the coordinator as one *series*, which takes effect at one instant.
+//!
 //! A transaction for the coordinator may touch any key. So it starts after all earlier commands, in a stage that only such transactions
 //! share. The batch accepts no other command behind it. A request for a whole shard is placed likewise,
 //! and other commands follow it in a later stage.
@@ -21,13 +24,16 @@ use keyval_engine::commands::Precedence;
 use keyval_faults::planted::{self, Bug};
 use keyval_types::{Address, RangeId, ShardId};
 
+/// A series takes about as much work as this many stages, and the time of one or two.
+pub(crate) const MIN_SERIES_STAGES: usize = 4;
+
 /// Which earlier commands of its connection a command waits for, besides those for its own range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ordering {
     /// The writes of lower [`Precedence`]s.
-    #[default]
     Causal,
     /// All.
+    #[default]
     Strict,
     /// None.
     Slot,
@@ -78,6 +84,8 @@ pub(crate) struct Stages {
     pub ordering: Ordering,
     /// The last stage. None if no command is unfinished.
     last: Option<u16>,
+    /// Present if all commands of that stage are for one range.
+    only_to: Option<Address>,
     /// The last stage that has writes of values, and the last that has writes of references.
     writes: [Option<LastWrites>; 2],
     /// The last stage of each range that has commands beyond stage 0.
@@ -106,6 +114,8 @@ impl Stages {
         let Some(last) = self.last else { return 0 };
         let stage = match self.ordering {
             Ordering::Slot => 0,
+            Ordering::Strict if self.only_to == Some(access.to) => last,
+            Ordering::Strict if last == 0 && planted::is(Bug::ShardOvertakes) => last,
             Ordering::Strict => last.saturating_add(1),
             Ordering::Causal if last == 0 && access.precedence == Precedence::Value => 0,
             Ordering::Causal => self.causal_stage(access),
@@ -150,9 +160,13 @@ impl Stages {
     /// Records an unfinished command.
     #[inline]
     pub fn add(&mut self, Access { precedence, to, writes, extent }: Access, stage: u16) {
+        self.only_to = Some(to).filter(|_| self.last < Some(stage) || self.only_to == Some(to));
         self.last = self.last.max(Some(stage));
         if extent == Extent::Spanning {
             self.spanning = Some((to, stage));
+        }
+        if self.ordering != Ordering::Causal {
+            return;
         }
         if writes && let Some(last) = self.writes.get_mut(precedence as usize) {
             match last {
@@ -161,7 +175,7 @@ impl Stages {
                 _ => *last = Some(LastWrites { stage, only_to: Some(to) }),
             }
         }
-        if stage > 0 && self.ordering == Ordering::Causal {
+        if stage > 0 {
             match self.late.iter_mut().find(|(late, _)| *late == to) {
                 Some((_, last)) => *last = stage.max(*last),
                 None => self.late.push((to, stage)),
@@ -245,6 +259,12 @@ mod tests {
         assert_eq!(stages(Ordering::Causal, &commands), [0, 1, 2, 0, 1, 2, 0, 1, 2]);
         assert_eq!(stages(Ordering::Strict, &commands), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(stages(Ordering::Slot, &commands), [0; 9]);
+    }
+
+    #[test]
+    fn strict_order_begins_a_stage_only_where_the_range_changes() {
+        let commands = [write("set", 1), write("del", 1), write("set", 2), write("set", 2), write("set", 1)];
+        assert_eq!(stages(Ordering::Strict, &commands), [0, 0, 1, 1, 2]);
     }
 
     #[test]

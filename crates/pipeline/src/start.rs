@@ -24,7 +24,7 @@ use keyval_types::{FeatureLevel, RangeId};
 use crate::batch::{Batch, CHUNK_BYTES};
 use crate::direct_writes::DirectWrites;
 use crate::host::{Host, Summary};
-use crate::order::Access;
+use crate::order::{Access, Ordering};
 use crate::pipeline::{Context, Turn};
 
 /// A pipeline while it starts commands. Its store has a dictionary, or no command would be parsed.
@@ -175,6 +175,7 @@ impl<H: Host> Start<'_, '_, H> {
                 Some(reply) => {
                     host.replied(observed, Summary::of(&reply), group);
                     self.batch.reply(reply, client.protocol, output, |text| host.on_error(text));
+                    self.keep_answered(call, place, |kept| kept.extend_from_slice(bytes));
                 }
             },
             Execution::Waiting => {
@@ -220,6 +221,14 @@ impl<H: Host> Start<'_, '_, H> {
         list.push(call.call, call.range(), true, place, Some(id.number), encode);
     }
 
+    #[inline(always)]
+    fn keep_answered(&mut self, call: DirectCall<'_>, place: u32, encode: impl FnOnce(&mut BytesMut)) {
+        if self.writes.waiting > 0 && self.batch.stages.ordering == Ordering::Strict && !call.call.may_block() {
+            let shard = dictionary_of(self.context.store).shard_of(call.range());
+            self.writes.keep_answered(shard, call, place, encode);
+        }
+    }
+
     /// Adds a command to the list for its stage and shard. Returns false if it must be a request.
     fn queue(&mut self, command: ParsedCommand<'_>, access: Access, holds_others: bool) -> bool {
         let ParsedCommand { call, range, bytes, .. } = command;
@@ -234,12 +243,14 @@ impl<H: Host> Start<'_, '_, H> {
         let dictionary = dictionary_of(store);
         let shard = dictionary.shard_of(range);
         let now = self.turn.now.instant;
-        let (place, list) = self.batch.add_queued(access, (stage, shard), (*client, now), || {
-            // A replica on this worker has had its chance.
-            let is_elsewhere = dictionary.worker_for(shard, worker.config.workers) != worker.config.worker;
-            let client = ClientOptions { replica_reads: client.replica_reads && is_elsewhere, ..*client };
-            worker.new_list(dictionary, shard, client, now)
-        });
+        let is_plain = call.is_plain();
+        let (place, list) =
+            self.batch.add_queued((access, is_plain), (stage, shard), (*client, now), worker, |worker| {
+                // A replica on this worker has had its chance.
+                let is_elsewhere = dictionary.worker_for(shard, worker.config.workers) != worker.config.worker;
+                let client = ClientOptions { replica_reads: client.replica_reads && is_elsewhere, ..*client };
+                worker.new_list(dictionary, shard, client, now)
+            });
         list.push(call, range, access.writes, place, None, |buffer| buffer.extend_from_slice(bytes));
         if holds_others {
             self.batch.stages.hold_behind_script(access.to, stage);
@@ -328,7 +339,10 @@ impl<H: Host> Start<'_, '_, H> {
         assert_eq!(place, self.batch.next_place(), "the reply to EXEC has another place than the store was told");
         host.transaction(transaction, place, replies.as_ref(), &mut group);
         match replies {
-            Some(replies) => self.batch.reply(replies, client.protocol, output, |text| host.on_error(text)),
+            Some(replies) => {
+                self.batch.reply(replies, client.protocol, output, |text| host.on_error(text));
+                self.keep_answered(exec, place, |kept| encode(exec.call.args, kept));
+            }
             None => self.await_write(exec, access, id, |kept| encode(exec.call.args, kept)),
         }
         self.turn.last_command = "exec";

@@ -262,8 +262,8 @@ fn the_limits_of_scripts_come_from_every_source() {
 }
 
 #[test]
-fn the_order_of_pipelines_is_causal_unless_another_is_named() {
-    assert_eq!(Settings::default().client.ordering, Ordering::Causal);
+fn the_order_of_pipelines_is_strict_unless_another_is_named() {
+    assert_eq!(Settings::default().client.ordering, Ordering::Strict);
     for (name, ordering) in [("causal", Ordering::Causal), ("strict", Ordering::Strict), ("slot", Ordering::Slot)] {
         assert_eq!(with(&[("client.ordering", name)]).unwrap().client.ordering, ordering);
     }

@@ -51,9 +51,9 @@ pub enum ReportScope {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ordering {
     /// Values are written before the references to them, and both before the signals.
-    #[default]
     Causal,
-    /// Each command starts when all earlier ones are answered.
+    /// The commands take effect in their order.
+    #[default]
     Strict,
     /// Only the commands for one range keep their order.
     Slot,

@@ -470,6 +470,7 @@ impl Store {
     ) {
         let count = requests.len();
         let mut requests = requests.into_iter();
+        let mut last_writer = None;
         for place in 0..count {
             if place % PREFETCH_GROUP == 0 {
                 self.prefetch_requests(requests.as_slice());
@@ -479,6 +480,10 @@ impl Store {
             let mut ctx = Context { now, shared: &mut self.shared, effects, expected: count - place };
             let mut pending =
                 PendingRequest::new(ReplyTo { ticket, place: place as u32, since: now.instant }, from, request);
+            pending.follows_write = last_writer == Some(pending.request.session);
+            if pending.request.write {
+                last_writer = Some(pending.request.session);
+            }
             if pending.is_over_step_limit(ctx.shared) {
                 pending.refuse_with_queue(NotApplied::Busy, &mut ctx);
                 continue;

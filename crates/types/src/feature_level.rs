@@ -114,6 +114,9 @@ impl FeatureLevel {
     /// Part of level 14: a split or merge records in which generation each range last restarted.
     pub const OWN_GENERATIONS: Self = Self::HOSTS;
 
+    /// Part of level 14: a node may ask another to pause or disconnect all its clients.
+    pub const CLIENT_CONTROL: Self = Self::HOSTS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::HOSTS;

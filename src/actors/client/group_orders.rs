@@ -11,7 +11,6 @@ use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use keyval_messages::tasks::Task;
 
-use super::server_actions::serving_peers;
 use crate::actors::control::groups::check_fit;
 use crate::actors::control::tasks;
 use crate::actors::state::node::Node;
@@ -74,7 +73,7 @@ pub(super) async fn finish(node: &Arc<Node>, change: &GroupChange, lines: Vec<St
         Ok(published) if is_pin => published.dictionary.describe_group_change(change),
         Ok(published) if matches!(change, GroupChange::Memory(_)) => {
             // Any node may evict by the old rule until it has the new one. A node that does not answer adopts it when it catches up.
-            let nodes = serving_peers(node).into_iter().chain([node.me.id]).collect();
+            let nodes = node.serving_peers().into_iter().chain([node.me.id]).collect();
             let _ = tasks::run_on(node, nodes, Task::Adopt(published.dictionary.version)).await;
             lines
         }

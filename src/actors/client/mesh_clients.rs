@@ -1,6 +1,6 @@
-//! Extends `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` to the clients of the other nodes.
+//! Extends `CLIENT LIST`, `KILL`, `UNBLOCK` and `PAUSE` to the clients of the other nodes.
 //!
-//! First each peer *selects*: it runs the command on its clients without any effect, and returns the lines or the ids, a page at a
+//! For the first three, each peer *selects*: it runs the command on its clients without any effect, and returns the lines or the ids, a page at a
 //! time. Then the asked node has the peer *act* on those ids.
 //!
 //! - A peer that is suspect, or does not answer in time, is left out. The reply covers the others.
@@ -12,25 +12,33 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use keyval_dispatch::blocking::Interruption;
-use keyval_dispatch::client_control::Action;
+use keyval_dispatch::client_control::{Action, PauseMode};
 use keyval_dispatch::view::{ConnectionState, PortKind, View};
 use keyval_dispatch::{Spec, resolve};
 use keyval_messages::client::Reply;
-use keyval_messages::node::clients::{ActOnClients, ClientEffect, ClientPage, ClientsRequest, SelectClients};
+use keyval_messages::node::clients::{
+    ActOnClients, ClientEffect, ClientPage, ClientsRequest, ControlClients, SelectClients,
+};
 use keyval_messages::node::{Call, ServiceResponse};
 use keyval_messages::ownership::Member;
 use keyval_resp as resp;
-use keyval_types::NodeId;
+use keyval_types::{FeatureLevel, NodeId};
+use tokio::sync::mpsc;
 use tokio::task::yield_now;
 
 use crate::actors::state::client_ids::is_of_node;
+use crate::actors::state::client_signals::Signal;
 use crate::actors::state::node::Node;
 
 /// How long a peer that is believed to be up may take to answer one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same, including the time behind other clients' requests to that peer.
+/// How long a node waits for the writes that had started before a pause. It ends before the call times out.
+const WRITES_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Like [`ANSWER_TIMEOUT`], including the time behind other clients' requests to that peer.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SUSPECT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -61,13 +69,6 @@ pub struct Targets(Vec<(NodeId, ClientEffect, Vec<u64>)>);
 /// Whether a command can cover other nodes.
 pub fn is_mesh_wide(spec: &Spec) -> bool {
     matches!(spec.name, "client|list" | "client|kill" | "client|unblock")
-}
-
-/// The other nodes that can be asked.
-pub fn peers(node: &Node) -> Vec<NodeId> {
-    let observed = node.observed();
-    let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
-    members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
 }
 
 /// Asks the peers at once which of their clients a command selects. `caller` is the id of the client that sent it.
@@ -112,6 +113,53 @@ impl Targets {
         }
         count
     }
+}
+
+/// Acts on all clients of these nodes, which may include this one. Fails if a node that still counts
+/// as up has not confirmed that.
+pub async fn control(node: Arc<Node>, nodes: Vec<NodeId>, control: ControlClients) -> Result<(), Reply> {
+    let level = node.published().map_or(FeatureLevel::OLDEST_LIVE, |it| it.dictionary.feature_level());
+    let node = &*node;
+    let ask = |peer: NodeId| async move {
+        let response = match peer == node.me.id {
+            true => Some(control_own(node, control).await),
+            false if level < FeatureLevel::CLIENT_CONTROL => return Ok(()),
+            false => call_in_turn(node, peer, control).await,
+        };
+        let why = match response {
+            Some(Err(why)) => why,
+            None if is_member(node, peer, Member::serves) => "it did not answer".into(),
+            _ => return Ok(()),
+        };
+        Err(Reply::error(format!("ERR {} has not confirmed the command: {why}", node.name_of(peer))))
+    };
+    join_all(nodes.into_iter().map(ask)).await.into_iter().collect()
+}
+
+async fn control_own(node: &Node, control: ControlClients) -> Result<(), String> {
+    let clients = &node.clients;
+    match control {
+        ControlClients::Pause { length, holds_reads } => {
+            clients.pause.begin(
+                node.now().instant,
+                length,
+                if holds_reads { PauseMode::All } else { PauseMode::Write },
+            );
+            let (hold, mut released) = mpsc::channel(1);
+            for client in [PortKind::Plain, PortKind::Cluster].into_iter().flat_map(|port| clients.of_port(port)) {
+                client.signals.send(Signal::AwaitWrites(hold.clone()));
+            }
+            drop(hold);
+            timeout(WRITES_TIMEOUT, released.recv())
+                .await
+                .map_err(|_| "it is paused, but earlier writes still wait")?;
+        }
+        ControlClients::Unpause => clients.pause.end(),
+        ControlClients::Disconnect => {
+            clients.of_port(PortKind::Plain).iter().for_each(|client| client.signals.send(Signal::Demoted));
+        }
+    }
+    Ok(())
 }
 
 /// Whether the other nodes can add to the reply that a command got on this node.
@@ -187,6 +235,7 @@ async fn answer(node: &Node, request: ClientsRequest) -> ServiceResponse {
         ClientsRequest::Select(SelectClients { arguments, caller, first }) => {
             ServiceResponse::ClientPage(own_page(node, &arguments, caller, first).await)
         }
+        ClientsRequest::Control(control) => ServiceResponse::TaskDone(control_own(node, control).await),
         ClientsRequest::Act(ActOnClients { effect, ids }) => {
             let count = ids.into_iter().filter(|client| apply(node, effect, *client)).count();
             ServiceResponse::ClientCount(count as u64)

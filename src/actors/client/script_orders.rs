@@ -15,7 +15,6 @@ use keyval_messages::scripts::{ScriptChange, Scripts};
 use keyval_messages::tasks::Task;
 use tokio::sync::oneshot;
 
-use super::server_actions::serving_peers;
 use crate::actors::control::tasks;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
@@ -43,7 +42,7 @@ pub(super) async fn commit(node: &Arc<Node>, change: ScriptChange) -> Result<(),
     result.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))?;
     if is_flush && let Some(version) = node.observed().map(|observed| observed.dictionary.version) {
         // A node that has not learned of the flush would answer a later `SCRIPT LOAD` by itself, and then lose that script.
-        let _ = tasks::run_on(node, serving_peers(node), Task::Adopt(version)).await;
+        let _ = tasks::run_on(node, node.serving_peers(), Task::Adopt(version)).await;
     }
     Ok(())
 }

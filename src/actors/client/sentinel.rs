@@ -1,4 +1,4 @@
-//! Follows the primary that Sentinel clients are given: publishes `+switch-master` when it changes, and records it in the dictionary.
+//! Follows the primary that Sentinel clients are given: publishes the events when it changes, and records it in the dictionary.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
-use keyval_dispatch::sentinel::{Roles, pending_record, switch_message};
+use keyval_dispatch::sentinel::{Roles, Topology, pending_record};
 use keyval_dispatch::server::ServerAction;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::Order;
 
 use super::script_orders::send_order;
 use super::server_actions;
+use crate::actors::state::clients::Endpoint;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
 
@@ -21,30 +22,26 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_USE_TIMEOUT: Duration = Duration::from_millis(800);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Publishes `+switch-master` whenever the primary changes. Like a real Sentinel, each node notifies only its own subscribers.
+/// Publishes Sentinel's events. Like a real Sentinel, each node notifies only its own subscribers.
 pub(super) async fn announce_switches(node: Arc<Node>) {
-    let mut announced: Option<String> = None;
+    let mut announced = None;
     loop {
         let changed = node.changed();
-        if let Some(new) = primary_address(&node)
-            && let Some(old) = announced.replace(new.clone()).filter(|old| *old != new)
-        {
-            publish_switch(&node, &old, &new);
+        if let Some(new) = discovery_state(&node).and_then(|state| Topology::of(&state, node.me.id)) {
+            if let Some(old) = &announced {
+                publish_events(&node, old, &new);
+            }
+            announced = Some(new);
         }
         changed.await;
     }
 }
 
-fn primary_address(node: &Node) -> Option<String> {
-    let state = discovery_state(node)?;
-    Some(Roles::of(&state, node.me.id)?.primary.node.addresses.client.clone())
-}
-
-fn publish_switch(node: &Node, old: &str, new: &str) {
+fn publish_events(node: &Node, old: &Topology, new: &Topology) {
     let configured = node.settings.sentinel.names.iter().cloned().map(Bytes::from);
     let services: BTreeSet<Bytes> = configured.chain(node.sentinel.names()).collect();
-    for service in services {
-        node.pubsub.with(|broker, effects| broker.publish_locally(&switch_message(&service, old, new), effects));
+    for event in services.iter().flat_map(|service| new.events_since(old, service)) {
+        node.pubsub.with(|broker, effects| broker.publish_locally(&event, effects));
     }
 }
 
@@ -69,7 +66,7 @@ pub(super) async fn record_primary(node: Arc<Node>) {
 /// arrive together share one attempt. If it fails, [`record_primary`] commits the change later.
 pub(super) async fn announce_first_use(node: &Arc<Node>, change: ConfigChange) {
     let attempt = || async move {
-        if let Some(applied) = server_actions::start(node, ServerAction::Configure(vec![change])) {
+        if let Some(applied) = server_actions::start(node, Endpoint::Client, ServerAction::Configure(vec![change])) {
             let _ = timeout(FIRST_USE_TIMEOUT, applied).await;
         }
     };

@@ -9,11 +9,13 @@ use actix_rt::time::timeout;
 use keyval_dispatch::server::ServerAction;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
+use keyval_messages::node::clients::ControlClients;
 use keyval_messages::node::figures::GetFigures;
 use keyval_messages::ownership::Order;
 use keyval_messages::tasks::Task;
 use keyval_types::{NodeId, Version};
 
+use super::mesh_clients;
 use super::script_orders::{send_order, uncertain};
 use crate::actors::control::tasks;
 use crate::actors::state::clients::Endpoint;
@@ -26,24 +28,34 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Background work, such as a `SAVE`, that must finish before the command replies.
 pub type Pending = Pin<Box<dyn Future<Output = Result<(), Reply>>>>;
 
-/// Like [`start`], for a client of an endpoint. `CONFIG RESETSTAT` resets what its `INFO` reports.
-pub fn start_for(node: &Arc<Node>, endpoint: Endpoint, action: ServerAction) -> Option<Pending> {
-    if action != ServerAction::ResetStats || !node.reports_on_mesh(endpoint) {
-        return start(node, action);
-    }
-    info::reset_stats(node);
-    let node = node.clone();
-    Some(Box::pin(async move {
-        mesh_figures::survey(&node, GetFigures { resets: true, with_commands: false }).await;
-        Ok(())
-    }))
-}
-
-pub fn start(node: &Arc<Node>, action: ServerAction) -> Option<Pending> {
+/// Starts an action for a client of an endpoint.
+pub fn start(node: &Arc<Node>, endpoint: Endpoint, action: ServerAction) -> Option<Pending> {
     let node = node.clone();
     match action {
         ServerAction::Configure(changes) => return Some(Box::pin(configure(node, changes))),
-        ServerAction::ResetStats => info::reset_stats(&node),
+        ServerAction::FailOver(primary, changes) => {
+            return Some(Box::pin(async move {
+                configure(node.clone(), changes).await?;
+                // The failover has happened, also if the old primary does not answer.
+                let _ = mesh_clients::control(node, vec![primary], ControlClients::Disconnect).await;
+                Ok(())
+            }));
+        }
+        ServerAction::Pause(control) => {
+            // Like a node of a Redis Cluster, a cluster port pauses only its own node.
+            let peers = if endpoint == Endpoint::Client { node.serving_peers() } else { Vec::new() };
+            let nodes = peers.into_iter().chain([node.me.id]).collect();
+            return Some(Box::pin(mesh_clients::control(node, nodes, control)));
+        }
+        ServerAction::ResetStats => {
+            info::reset_stats(&node);
+            if node.reports_on_mesh(endpoint) {
+                return Some(Box::pin(async move {
+                    mesh_figures::survey(&node, GetFigures { resets: true, with_commands: false }).await;
+                    Ok(())
+                }));
+            }
+        }
         ServerAction::ResetCommandLog(kind) => node.activity.logs.reset_command_log(kind),
         ServerAction::ResetLatency(events) => node.activity.logs.reset_latency(&events),
         ServerAction::Save(targets) => {
@@ -76,14 +88,8 @@ async fn configure(node: Arc<Node>, changes: Vec<ConfigChange>) -> Result<(), Re
     let version = version.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))?;
     // Wait until the other nodes have applied the change, because the client's next command may run on any of them. A node that
     // does not answer in time applies it when it catches up.
-    let _ = tasks::run_on(&node, serving_peers(&node), Task::Adopt(version)).await;
+    let _ = tasks::run_on(&node, node.serving_peers(), Task::Adopt(version)).await;
     Ok(())
-}
-
-pub(super) fn serving_peers(node: &Node) -> Vec<NodeId> {
-    let observed = node.observed();
-    let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
-    members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
 }
 
 async fn save(node: &Arc<Node>, targets: Vec<NodeId>) -> Result<(), String> {

@@ -11,7 +11,6 @@ use keyval_messages::tasks::Task;
 use keyval_types::CompressionMode;
 
 use super::pin_zero;
-use super::server_actions::serving_peers;
 use crate::actors::control::groups::{check_packed_fit, check_plain_fit, check_room};
 use crate::actors::control::tasks;
 use crate::actors::state::node::Node;
@@ -65,6 +64,6 @@ pub(super) async fn finish(node: &Arc<Node>, order: &MeshOrder) {
     if key == READ_ONLY
         && let Some(version) = node.observed().map(|known| known.dictionary.version)
     {
-        let _ = tasks::run_on(node, serving_peers(node), Task::Adopt(version)).await;
+        let _ = tasks::run_on(node, node.serving_peers(), Task::Adopt(version)).await;
     }
 }

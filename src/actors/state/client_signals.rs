@@ -9,6 +9,7 @@ use actix::{Message, Recipient};
 use keyval_dispatch::blocking::{Interruption, WaiterId};
 use keyval_dispatch::topology::Notice;
 use keyval_messages::response::Response;
+use tokio::sync::mpsc;
 
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
@@ -23,6 +24,10 @@ pub enum Signal {
     BlockingAnswer(WaiterId, Response),
     /// Slots are moving, which a client of the cluster port may want to know.
     Notice(Notice),
+    /// Keep this sender until the writes that have started are answered, for `CLIENT PAUSE`.
+    AwaitWrites(mpsc::Sender<()>),
+    /// An operator has replaced this node as the primary of Sentinel clients.
+    Demoted,
 }
 
 /// Tells a session that its queue is no longer empty.

@@ -1,9 +1,8 @@
 //! Gathers what `INFO` reports: this node's figures, and on the client port those of the other nodes.
 //!
 //! Many clients send `INFO` when they connect, so the other nodes are asked at most ten times a
-//! second. A node that does not answer keeps its last figures for as long as it counts as up.
+//! second. A node that does not answer keeps its last gauges for as long as it counts as up.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -17,7 +16,6 @@ use keyval_types::NodeId;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use crate::actors::state::peer_figures::Survey;
 use crate::actors::state::{data_size, info};
 
 const MAX_AGE: Duration = Duration::from_millis(100);
@@ -41,16 +39,15 @@ pub fn own(node: &Node, facts: NodeStats) -> Figures {
 /// Adds the other nodes' figures, as of the last survey.
 pub fn add_peers(node: &Node, figures: &mut Figures) {
     let Some(published) = node.observed() else { return };
-    let survey = lock(&node.server.peer_figures.last).clone();
     let table_name = |name: &str| CommandId::named(name).map(CommandId::name);
-    figures.add_peers(survey.nodes.values().map(|peer| &**peer), &published.dictionary, table_name);
+    figures.add_peers(&lock(&node.server.peer_figures.last).peers, &published.dictionary, table_name);
 }
 
 /// Answers another node.
 pub fn answer(node: &Node, GetFigures { with_commands, resets }: GetFigures) -> NodeFigures {
     if resets {
         info::reset_stats(node);
-        *lock(&node.server.peer_figures.last) = Arc::default();
+        reset_peers(node);
     }
     let mut facts = info::facts_since_reset(node, if with_commands { Need::Statistics } else { Need::Facts });
     if !with_commands {
@@ -72,22 +69,24 @@ pub async fn survey(node: &Node, request: GetFigures) {
     if !request.resets && is_fresh(node, request.with_commands) {
         return;
     }
+    let up = node.serving_peers();
     let ask = |peer: NodeId| async move { (peer, node.call(peer, request, CALL_TIMEOUT).await) };
-    let answers = join_all(peers(node).into_iter().map(ask)).await;
+    let answers = join_all(up.iter().copied().map(ask)).await;
+    if request.resets {
+        return reset_peers(node);
+    }
+    let Some(published) = node.observed() else { return };
     let mut last = lock(&node.server.peer_figures.last);
-    let kept = |peer: NodeId| last.nodes.get(&peer).filter(|_| !request.resets).cloned();
-    let nodes = answers.into_iter().filter_map(|(peer, answer)| match answer {
-        Ok(figures) => Some((peer, Arc::new(figures))),
-        Err(_) => Some((peer, kept(peer)?)),
-    });
-    let nodes = nodes.collect();
-    let ended = (!request.resets).then(|| node.now().instant);
-    *last = Arc::new(Survey { ended, has_commands: request.with_commands, nodes });
+    for (peer, answer) in answers {
+        answer.into_iter().for_each(|figures| last.peers.record(peer, figures));
+    }
+    last.peers.set_up(up, &published.dictionary);
+    last.ended = Some(node.now().instant);
+    last.has_commands = request.with_commands;
 }
 
-/// The other nodes that are up.
-fn peers(node: &Node) -> Vec<NodeId> {
-    let observed = node.observed();
-    let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
-    members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
+fn reset_peers(node: &Node) {
+    let mut last = lock(&node.server.peer_figures.last);
+    last.peers.reset();
+    last.ended = None;
 }

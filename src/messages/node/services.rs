@@ -15,7 +15,7 @@ pub mod usage;
 use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use self::clients::{ActOnClients, ClientPage, ClientsRequest, SelectClients};
+use self::clients::{ActOnClients, ClientPage, ClientsRequest, ControlClients, SelectClients};
 use self::evidence::{GetKeyUses, KeyUse};
 use self::figures::{GetFigures, NodeFigures};
 use self::load::{GetGroupsReport, GetLoad, GroupsRequest, GroupsStatus, NodeLoad};
@@ -176,6 +176,7 @@ calls! {
     GetSlowest => Report(String), |call| ServiceRequest::Trace(TraceRequest::Slowest(call));
     SelectClients => ClientPage(ClientPage), |call| ServiceRequest::Clients(ClientsRequest::Select(call));
     ActOnClients => ClientCount(u64), |call| ServiceRequest::Clients(ClientsRequest::Act(call));
+    ControlClients => TaskDone(Result<(), String>), |call| ServiceRequest::Clients(ClientsRequest::Control(call));
     GetDigests => Digests(Vec<(BlockKey, u64)>), |call| ServiceRequest::Timeseries(TimeseriesRequest::Digests(call));
     GetBlocks => Blocks(PointBatch), |call| ServiceRequest::Timeseries(TimeseriesRequest::Blocks(call));
     GetDetails => Details(String), |_| ServiceRequest::Timeseries(TimeseriesRequest::Details);

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
+use crate::proxy::LinkState;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -52,6 +53,25 @@ fn a_pause_holds_commands_in_order_until_it_ends() {
     let start = Instant::now();
     assert_eq!(exchange(&mut admin, "CLIENT PAUSE 200;GET n", 2), "OK 2");
     assert!(start.elapsed() >= Duration::from_millis(200));
+}
+
+#[test]
+fn a_pause_holds_the_writes_of_all_nodes_and_replies_after_those_that_had_started() {
+    let mesh = Mesh::of(Plan::of(3, 2).with_fixed_heads().with("KEYVAL__FAILURE_TIMEOUT", "5s").with_faults(1));
+    mesh.until_settled(0, PATIENCE);
+    let [head, tail] = mesh.holders(0, "n")[..] else { panic!("the key has two replicas") };
+    let spare = 3 - head - tail;
+    let [mut admin, mut writer] =
+        [tail, spare].map(|node| Client::connect(&mesh.nodes[node].client, PATIENCE).unwrap());
+    assert_eq!(exchange(&mut writer, "SET n 0", 1), "OK");
+    let delay = Duration::from_millis(300);
+    mesh.proxy.as_ref().unwrap().set(spare, head, LinkState { delay, ..LinkState::default() });
+    assert_eq!(exchange(&mut writer, "PING;INCR n", 1), "PONG");
+    assert_eq!(exchange(&mut admin, "CLIENT PAUSE 600000 WRITE;GET n", 2), "OK 1");
+    assert_eq!(exchange(&mut writer, "INCR n", 1), "1");
+    until("the second write is held", PATIENCE, || mesh.info(spare, "clients", "blocked_clients") == 1);
+    assert_eq!(exchange(&mut admin, "GET n;CLIENT UNPAUSE", 2), "1 OK");
+    assert_eq!(exchange(&mut writer, "PING", 2), "2 PONG");
 }
 
 #[test]

@@ -4,8 +4,9 @@ use std::thread;
 use std::time::Duration;
 
 use crate::client::Client;
-use crate::mesh::{Mesh, until};
+use crate::mesh::{Mesh, Plan, until};
 use crate::placement::pinned::{ask, connect, expect, plan, show};
+use crate::proxy::LinkState;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -23,7 +24,7 @@ fn start() -> Mesh {
     let plan = plan(4, 1).with("KEYVAL__NODE__WORKERS", "2").with("KEYVAL__CLIENT__PARK", "3s");
     let plan = plan.with("KEYVAL__REPLICATION__GIVE_UP", "never").with("KEYVAL__REPLICATION__ON_TOTAL_LOSS", "wait");
     let mut mesh = Mesh::without_nodes(plan);
-    mesh.add(0);
+    mesh.add_with(0, &[("KEYVAL__CLIENT__ORDERING", "causal")]);
     until("the mesh is founded", PATIENCE, || mesh.roster_size(0) == Some(1));
     for ordering in ["slot", "strict", "causal"] {
         mesh.add_with(0, &[("KEYVAL__CLIENT__ORDERING", ordering)]);
@@ -116,31 +117,78 @@ fn a_write_without_a_head_refuses_the_commands_that_wait_for_it_and_no_others() 
     assert_eq!(show(subscriber.reply().expect("a message")), "[message news late]");
 }
 
-/// One client pipelines the same number into `first` and then `second`. Another pipelines reads in the opposite order.
-fn assert_never_overtaken(mesh: &Mesh, first: &str, second: &str) {
-    const ROUNDS: usize = 200;
-    let [mut writer, mut reader] = [(); 2].map(|()| connect(&mesh.nodes[STRICT].client, 0));
+/// Sends the commands at once, and returns their replies.
+fn exchange(client: &mut Client, lines: &[String]) -> Vec<String> {
+    client.send_lines(lines).expect("the node reads");
+    lines.iter().map(|_| show(client.reply().expect("a reply"))).collect()
+}
+
+/// One client pipelines the same number into some keys. Another pipelines reads in the opposite order.
+fn assert_never_overtaken(mesh: &Mesh, keys: &[String]) {
+    const ROUNDS: usize = 60;
+    let [mut writer, mut reader] = [0, 1].map(|node| connect(&mesh.nodes[node].client, 0));
     let mut write = move |number: usize| {
-        writer.send_lines(&[first, second].map(|key| format!("SET {key} {number}"))).expect("the node reads");
-        assert_eq!([(); 2].map(|()| show(writer.reply().expect("a reply"))), ["OK", "OK"]);
+        let lines: Vec<String> = keys.iter().map(|key| format!("SET {key} {number}")).collect();
+        assert_eq!(exchange(&mut writer, &lines), vec!["OK"; keys.len()]);
     };
     write(0);
+    let reads: Vec<String> = keys.iter().rev().map(|key| format!("GET {key}")).collect();
     thread::scope(|scope| {
         let writing = scope.spawn(move || (1..=ROUNDS).for_each(write));
         while !writing.is_finished() {
-            reader.send_lines(&[second, first].map(|key| format!("GET {key}"))).expect("the node reads");
-            let [of_second, of_first] =
-                [(); 2].map(|()| show(reader.reply().expect("a reply")).parse::<usize>().expect("a number"));
-            assert!(of_first >= of_second, "{second} was {of_second}, and then {first} was {of_first}");
+            let numbers: Vec<usize> = exchange(&mut reader, &reads).iter().map(|it| it.parse().unwrap()).collect();
+            assert!(numbers.is_sorted(), "{reads:?} found {numbers:?}");
         }
     });
 }
 
 #[test]
-fn strict_order_holds_between_plain_writes_and_between_reads() {
-    let mesh = start();
-    let (local, remote) = (tag_at(&mesh, STRICT), tag_at(&mesh, SLOT));
-    // The command for the local key is the one that could overtake: first among the writes, then among the reads.
-    assert_never_overtaken(&mesh, &remote, &local);
-    assert_never_overtaken(&mesh, &local, &remote);
+fn pipelines_keep_their_order_by_default_in_a_mesh_that_has_grown_to_six() {
+    let mut mesh = Mesh::of(Plan::of(6, 2).with_spread("auto").without_learning());
+    mesh.wait_until_ready();
+    mesh.until_settled(0, PATIENCE);
+    let key_at = |head: usize| (0..999).map(|it| format!("key:{it}")).find(|key| mesh.holders(0, key)[0] == head);
+    until("the mesh has spread", PATIENCE, || (0..6).all(|head| key_at(head).is_some()));
+    let keys: Vec<String> = (0..6).filter_map(key_at).collect();
+    // The command for a local key is the one that could overtake. Six keys make a series.
+    for heads in [&[2, 0][..], &[1, 2], &[1, 2, 3, 4, 5, 0]] {
+        assert_never_overtaken(&mesh, &heads.iter().map(|head| keys[*head].clone()).collect::<Vec<_>>());
+    }
+
+    let client = &mut connect(&mesh.nodes[0].client, 0);
+    let lines = ["SET #0 a", "LPUSH #1 b", "DEL #2", "HSET #2 f v", "INCR #0", "GET #3", "HGETALL #2", "STRLEN #0"];
+    let with_keys =
+        |line: &str| (0..4).fold(line.to_owned(), |line, it| line.replace(&format!("#{it}"), &keys[it + 1]));
+    let code = |reply: &String| {
+        reply.split_inclusive(' ').next().filter(|it| it.starts_with('-')).unwrap_or(reply).trim().to_owned()
+    };
+    let mut codes = |lines: &[&str]| {
+        exchange(client, &lines.iter().map(|line| with_keys(line)).collect::<Vec<_>>())
+            .iter()
+            .map(code)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(codes(&lines), ["OK", "-WRONGTYPE", "1", "1", "-ERR", "60", "[f v]", "1"]);
+    assert_eq!(
+        codes(&["GET #0", "LLEN #1", "HGETALL #2", "EXISTS #3", "GET #2"]),
+        ["a", "-WRONGTYPE", "[f v]", "1", "-WRONGTYPE"]
+    );
+}
+
+#[test]
+fn a_read_runs_again_behind_a_write_that_a_cut_off_head_has_lost() {
+    let mesh = Mesh::of(Plan::of(3, 2).with_faults(1).with_fixed_heads().without_learning());
+    mesh.until_settled(0, PATIENCE);
+    let [head, tail] = mesh.holders(0, "{k}")[..] else { panic!("the key has two replicas") };
+    let [mut at_head, mut at_tail] = [head, tail].map(|node| connect(&mesh.nodes[node].client, 0));
+    expect(&mut at_head, &[("SET {k}b old", "OK")]);
+    let proxy = mesh.proxy.as_ref().expect("a proxy");
+    let cut = |from, to| proxy.set(from, to, LinkState { cut: true, ..LinkState::default() });
+    mesh.others(head).into_iter().for_each(|other| cut(head, other));
+    at_head.send_lines(&["SET {k}a 1", "GET {k}b", "SET {k}b last"].map(String::from)).expect("the node reads");
+    mesh.others(head).into_iter().for_each(|other| cut(other, head));
+    until("the tail has taken over", PATIENCE, || mesh.holders(tail, "{k}")[0] == tail);
+    expect(&mut at_tail, &[("SET {k}b new", "OK"), ("GET {k}a", "nil")]);
+    proxy.heal();
+    assert_eq!([(); 3].map(|()| show(at_head.reply().expect("a reply"))), ["OK", "new", "OK"]);
 }

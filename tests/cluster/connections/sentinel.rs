@@ -111,16 +111,41 @@ fn a_stopping_primary_is_replaced_while_it_serves_and_waits_for_its_clients() {
 }
 
 #[test]
-fn sentinel_failover_switches_to_another_drone_and_the_old_one_goes_on_serving() {
+fn sentinel_failover_switches_to_another_drone_and_the_old_one_disconnects_its_clients() {
     let mesh = start(plan(3, 2));
     let old = agreed_primary(&mesh, &[0, 1, 2]);
     let mut subscriber = subscribe(&mesh, old, "SUBSCRIBE +switch-master");
-    let mut client = connect(&mesh, old);
-    expect(&mut client, &[("SENTINEL FAILOVER shop", "OK"), ("SET k v", "OK")]);
+    let [mut operator, mut client] = [(); 2].map(|()| connect(&mesh, old));
+    expect(&mut client, &[("SET k v", "OK")]);
+    expect(&mut operator, &[("SENTINEL FAILOVER shop", "OK"), ("SET k v", "OK")]);
+    assert_eq!(client.reply().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     let new = named_primary(&mesh, old).expect("a primary");
     assert_ne!(new, old);
     assert_eq!(agreed_primary(&mesh, &[0, 1, 2]), new);
     assert_eq!(next_payload(&mut subscriber), format!("mymaster {} {}", endpoint(&mesh, old), endpoint(&mesh, new)));
+}
+
+#[test]
+fn a_frozen_primary_causes_the_events_of_a_real_sentinel() {
+    let mesh = start(plan(3, 2));
+    let old = agreed_primary(&mesh, &[0, 1, 2]);
+    let survivors = mesh.others(old);
+    until("the primary is recorded", PATIENCE, || {
+        ask(&mut connect(&mesh, survivors[0]), "MESH WATCH 0").contains("sentinel-primary")
+    });
+    let mut subscriber = subscribe(&mesh, survivors[0], "PSUBSCRIBE +*");
+    mesh.pause(old);
+    let new = agreed_primary(&mesh, &survivors);
+    let replica = 3 - old - new;
+    let [from, to, other] = [old, new, replica].map(|node| endpoint(&mesh, node));
+    for event in [
+        format!("+sdown master mymaster {from}"),
+        format!("+odown master mymaster {from} #quorum 2/2"),
+        format!("+switch-master mymaster {from} {to}"),
+        format!("+slave slave {} {other} @ mymaster {to}", mesh.nodes[replica].client),
+    ] {
+        assert_eq!(pinned::show(subscriber.reply().unwrap()), format!("[pmessage +* {event}]"));
+    }
 }
 
 #[test]

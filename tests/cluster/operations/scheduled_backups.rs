@@ -107,7 +107,8 @@ fn a_backup_is_taken_although_the_commander_is_killed_during_it_and_restores_wit
         let mesh = Mesh::of(scheduled(small(3), "1s", text(target.path())));
         mesh.until_settled(0, PATIENCE);
         let runner = make_runner_commander(&mesh);
-        let (victim, observer) = (&mut connect(&mesh, runner), &mut connect(&mesh, mesh.others(runner)[0]));
+        let victim = &mut Client::connect(&mesh.nodes[runner].cluster, PATIENCE).expect("a connection");
+        let observer = &mut connect(&mesh, mesh.others(runner)[0]);
         for key in 0..50 {
             call(observer, &format!("SET app:{key} {key}"));
         }

@@ -27,6 +27,8 @@ pub(super) struct PrimaryChoice {
     challenger: Streak,
     /// What is left of [`HOLD_DOWN`].
     hold_down: u32,
+    /// The primary of the last period.
+    last: Option<NodeId>,
 }
 
 impl PrimaryChoice {
@@ -38,10 +40,13 @@ impl PrimaryChoice {
         leaving: &[RangeId],
         primary: Option<NodeId>,
     ) -> Option<NodeId> {
-        self.hold_down = self.hold_down.saturating_sub(1);
+        // A switch after a failure, or on an operator's order, counts like one of this rule.
+        let has_switched = self.last.zip(primary).is_some_and(|(last, primary)| last != primary);
+        self.last = primary.or(self.last);
+        self.hold_down = if has_switched { HOLD_DOWN } else { self.hold_down.saturating_sub(1) };
         self.challenger.record(primary.and_then(|primary| better_primary(dictionary, traffic, leaving, primary)));
         let next = self.challenger.after(if self.hold_down > 0 { LONG_WAIT } else { WAIT })?;
-        *self = Self { challenger: Streak::default(), hold_down: HOLD_DOWN };
+        *self = Self { challenger: Streak::default(), hold_down: HOLD_DOWN, last: Some(next) };
         Some(next)
     }
 }

@@ -243,6 +243,17 @@ fn sentinel_clients_go_to_a_head_that_cannot_come_and_then_nothing_moves() {
 }
 
 #[test]
+fn an_operators_switch_of_the_primary_is_not_undone_a_minute_later() {
+    let mut run = Run { bytes: 4 * GIB, ..Run::new() };
+    let [head, _, outsider] = run.nodes();
+    run.primary = Some(head);
+    run.run(60, sentinel_clients);
+    run.primary = Some(outsider);
+    run.run(600, sentinel_clients);
+    assert_eq!(run.primary, Some(outsider));
+}
+
+#[test]
 fn sentinel_keeps_a_primary_that_heads_the_commands_of_its_own_clients() {
     let mut run = Run { primary: Some(NodeId(1)), ..Run::new() };
     run.steady(600, &[(0, NodeId(1), 1_000), (1, NodeId(2), 20_000)]);

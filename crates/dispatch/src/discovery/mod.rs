@@ -3,6 +3,7 @@
 //! Every client port accepts every key, so any healthy drone can play the primary of any service. The other healthy drones are shown as
 //! its replicas, and as sentinels. The reply fields are those of `valkey-server --sentinel`.
 
+mod events;
 mod handshake;
 mod roles;
 mod table;
@@ -16,9 +17,9 @@ use keyval_dictionary::Published;
 pub(super) use keyval_engine::commands::permissions::SWITCH_CHANNEL;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
-use keyval_messages::pubsub::Publication;
 use keyval_types::{MeshId, NodeId};
 
+pub use events::Topology;
 pub(crate) use handshake::library;
 pub use handshake::{
     Handshake, counts_as_use, drops_former_primaries, is_go_redis_probe, is_probe, knows_only_primaries_with_slots,
@@ -41,14 +42,6 @@ pub(crate) fn is_open(view: &View) -> bool {
 fn service_names(view: &View) -> impl Iterator<Item = &str> {
     let names = view.me.settings.get("sentinel.names").map_or("", String::as_str);
     names.split(',').filter(|name| !name.is_empty())
-}
-
-/// The message that announces a service's new primary. The addresses are `host:port`.
-pub fn switch_message(service: &[u8], old: &str, new: &str) -> Publication {
-    let [(old_host, old_port), (new_host, new_port)] = [old, new].map(|it| host_and_port(it).unwrap_or_default());
-    let addresses = format!(" {old_host} {old_port} {new_host} {new_port}");
-    let message = [service, addresses.as_bytes()].concat().into();
-    Publication { is_sharded: false, channel: SWITCH_CHANNEL.into(), message }
 }
 
 /// The reply to `ROLE` on node `me`, if Sentinel clients are given that node as a replica. Many of them check the role of a node before
@@ -199,11 +192,12 @@ fn list(view: &View, entries: impl FnOnce(&Report<'_>) -> Vec<Reply>) -> Reply {
     Reply::Array(Report::of(view).map(|report| entries(&report)).unwrap_or_default())
 }
 
-/// `SENTINEL FAILOVER`. The old primary goes on serving, so the clients that stay with it notice nothing.
 fn fail_over(view: &View) -> CommandOutcome {
-    let changes = Report::of(view).and_then(|report| roles::failover(report.published, &report.roles));
-    match changes {
-        Some(changes) => ServerAction::Configure(changes).then(Reply::ok()),
+    let action = Report::of(view).and_then(|Report { published, roles, .. }| {
+        Some(ServerAction::FailOver(roles.primary.node.id, roles::failover(published, &roles)?))
+    });
+    match action {
+        Some(action) => action.then(Reply::ok()),
         None => Reply::error("NOGOODSLAVE No suitable replica to promote").into(),
     }
 }

@@ -15,7 +15,7 @@ use keyval_dispatch::acl::KeyFilter;
 use keyval_dispatch::key_walk::{KeyWalk, Step};
 use keyval_dispatch::{Merge, errors, transaction};
 use keyval_engine::commands::Precedence;
-use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
+use keyval_engine::commands::cross_range::{is_plain, may_be_oversized, may_escape};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::signal::{error_text, is_unavailable};
 use keyval_faults::planted::{self, Bug};
@@ -24,7 +24,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
 use keyval_resp::{self as resp, Protocol};
-use keyval_types::RangeId;
+use keyval_types::{Database, RangeId};
 
 pub(crate) use large_reply::CHUNK_BYTES;
 use large_reply::LargeReply;
@@ -374,7 +374,7 @@ impl Batch {
         &mut self,
         protocol: Protocol,
         request: RangeRequest,
-        locator: Locator<'_>,
+        (database, locator): (Database, Locator<'_>),
         is_confined: impl FnOnce(&RangeRequest) -> bool,
     ) {
         // Every later command follows it in its queue, where a head hands it back too, or in a later stage.
@@ -387,7 +387,11 @@ impl Batch {
         let is_barrier =
             request.is_spanning() || may_be_oversized(&request.words) || is_script && !is_confined(&request);
         let holds_others = is_script && to.range().is_none_or(|range| locator.is_dedicated(range));
+        let may_join = self.stages.ordering == Ordering::Strict && !is_barrier && is_plain(&request);
         let stage = self.add_one(protocol, request, is_barrier || holds_others);
+        if may_join {
+            self.requests.allow_series(database);
+        }
         if holds_others {
             self.stages.hold_behind_script(to, stage);
         }
@@ -409,7 +413,13 @@ impl Batch {
     fn queue(&mut self, request: RangeRequest, part: RequestIndex, stage: u16) {
         let access = access_of(&request);
         self.stages.add(access, stage);
-        self.requests.push(Unsent { request, part, stage, is_refused: self.refuses(access.precedence) });
+        self.requests.push(Unsent {
+            request,
+            part,
+            stage,
+            joinable: None,
+            is_refused: self.refuses(access.precedence),
+        });
     }
 
     /// Adds a command for any number of ranges, whose replies are merged.

@@ -1,5 +1,6 @@
 //! The raw commands of a batch: one list for each stage and shard. The lists of a stage go to the
-//! router together, once all earlier stages are answered.
+//! router together, once all earlier stages are answered. In strict order, the lists of several
+//! stages may become one series.
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::response::Rejection;
@@ -10,7 +11,7 @@ use keyval_types::{Instant, ShardId};
 use smallvec::SmallVec;
 
 use super::{Batch, Slot, State};
-use crate::order::{Access, Ordering};
+use crate::order::{Access, MIN_SERIES_STAGES, Ordering};
 use crate::pipeline::PipelineStep;
 use crate::worker::WorkerState;
 
@@ -18,6 +19,8 @@ use crate::worker::WorkerState;
 pub(super) struct Queued {
     /// Each with its stage. None is empty.
     unsent: SmallVec<[(u16, Box<RawCommands>); 1]>,
+    /// How many of the last lists may join a series.
+    joinable: usize,
     /// The stage that is being submitted or awaited.
     stage: u16,
     /// How many lists the router has.
@@ -35,6 +38,21 @@ impl Queued {
         if !self.unsent.is_empty() {
             self.refused_after = Some(self.refused_after.map_or(place, |earlier| earlier.min(place)));
         }
+    }
+
+    /// Makes a series of the last lists, if a command for a further stage makes that worthwhile.
+    fn form_series(&mut self, worker: &mut WorkerState) {
+        if self.joinable + 1 < MIN_SERIES_STAGES {
+            return;
+        }
+        let start = self.unsent.len() - self.joinable;
+        while self.unsent.len() > start + 1 {
+            let (_, list) = self.unsent.remove(start + 1);
+            self.unsent[start].1.append(&list);
+            worker.recycle(list);
+        }
+        self.unsent[start].1.is_series = true;
+        self.joinable = 0;
     }
 
     /// Removes one refused command. A write in doubt is spared, because only a head can tell its outcome.
@@ -68,25 +86,38 @@ impl Batch {
     }
 
     /// Reserves the next position for a raw command. Returns that, and the list to add the command to.
+    /// `is_plain` says that the command is neither a script nor a blocking one.
     #[inline]
     pub(crate) fn add_queued(
         &mut self,
-        access: Access,
+        (access, is_plain): (Access, bool),
         (stage, shard): (u16, ShardId),
         (client, now): (ClientOptions, Instant),
-        new: impl FnOnce() -> Box<RawCommands>,
+        worker: &mut WorkerState,
+        new: impl FnOnce(&mut WorkerState) -> Box<RawCommands>,
     ) -> (u32, &mut RawCommands) {
         let place = self.next_place();
         let write = access.writes.then_some(access.precedence);
         self.stages.add(access, stage);
         self.slots.push_back(Slot { protocol: client.protocol, write, state: State::Waiting, held: 0 });
-        let Queued { unsent, first, .. } = &mut self.queued;
-        first.get_or_insert((client, now));
-        let index = unsent.iter().rposition(|(own, list)| *own == stage && list.shard == shard).unwrap_or_else(|| {
-            unsent.push((stage, new()));
-            unsent.len() - 1
+        let queued = &mut self.queued;
+        queued.first.get_or_insert((client, now));
+        let may_join = is_plain && self.stages.ordering == Ordering::Strict;
+        let is_own = |(own, list): &(u16, Box<RawCommands>)| *own == stage && list.shard == shard && !list.is_series;
+        let mut index = queued.unsent.iter().rposition(is_own);
+        if may_join && index.is_none() {
+            queued.form_series(worker);
+            index = queued.unsent.last().filter(|(_, list)| list.is_series).map(|_| queued.unsent.len() - 1);
+        }
+        let index = index.unwrap_or_else(|| {
+            queued.unsent.push((stage, new(worker)));
+            queued.joinable += 1;
+            queued.unsent.len() - 1
         });
-        (place, &mut unsent[index].1)
+        if !may_join {
+            queued.joinable = 0;
+        }
+        (place, &mut queued.unsent[index].1)
     }
 
     /// Queues direct writes with an unknown outcome, ahead of all later stages.
@@ -101,6 +132,7 @@ impl Batch {
         if self.queued.unsent.is_empty() {
             return None;
         }
+        self.queued.joinable = 0;
         if let Some(RawCommand { command, arguments, place, .. }) = self.queued.pop_refused() {
             self.record_reply((place, 0), Rejection::BehindFailure.into());
             return Some(PipelineStep::Refused { command, arguments });
@@ -161,6 +193,7 @@ impl Batch {
         let reply = command.reply.take().expect("the router returns a list when it is answered");
         match reply {
             RawReply::Value(response) => self.record_reply((command.place, 0), response),
+            RawReply::Kept => {}
             RawReply::Encoded(bytes) => {
                 self.renew_failure();
                 self.held += bytes.len();

@@ -1,7 +1,9 @@
 //! The requests of a batch, which go to the router one stage at a time, and a large stage in parts.
 
 use keyval_messages::request::RangeRequest;
-use keyval_types::Address;
+use keyval_types::{Address, Database};
+
+use crate::order::MIN_SERIES_STAGES;
 
 /// The most arguments that are sent to the router at a time, which is a few milliseconds of work. A larger request is sent alone.
 pub(super) const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
@@ -14,6 +16,8 @@ pub(super) struct Unsent {
     pub request: RangeRequest,
     pub part: RequestIndex,
     pub stage: u16,
+    /// Present if the request may join a series: the connection's database.
+    pub joinable: Option<Database>,
     /// An earlier command has failed, so the request gets an error in place of being sent.
     pub is_refused: bool,
 }
@@ -90,9 +94,29 @@ impl Requests {
         self.in_flight == 0 && !self.submitted.is_empty() && self.unsent.iter().any(continues)
     }
 
+    /// Lets the last request join a series. The stages must not fall from one request to the next.
+    pub fn allow_series(&mut self, database: Database) {
+        self.unsent.last_mut().expect("a request was added").joinable = Some(database);
+    }
+
+    /// Addresses the first requests to the coordinator, if that saves enough stages.
+    fn form_series(&mut self) {
+        let Some(&Unsent { stage, joinable: Some(database), .. }) = self.unsent.first() else { return };
+        let count = self.unsent.iter().take_while(|unsent| unsent.joinable == Some(database)).count();
+        if usize::from(self.unsent[count - 1].stage - stage) + 1 < MIN_SERIES_STAGES {
+            return;
+        }
+        for unsent in &mut self.unsent[..count] {
+            unsent.request.to = Address::Coordinator(database);
+            unsent.stage = stage;
+            unsent.joinable = None;
+        }
+    }
+
     /// Removes the next requests of the first stage, up to [`MAX_SUBMITTED_ARGUMENTS`]. None while others are in flight.
     pub fn take(&mut self) -> Option<Vec<RangeRequest>> {
         let stage = self.unsent.iter().map(|unsent| unsent.stage).min().filter(|_| self.in_flight == 0)?;
+        self.form_series();
         let (mut arguments, mut requests) = (0, Vec::with_capacity(self.unsent.len().min(MAX_SUBMITTED_ARGUMENTS)));
         // A submission is for the coordinator or for the router, never for both.
         let is_spanning = self.unsent.iter().find(|unsent| unsent.stage == stage)?.request.is_spanning();

@@ -8,7 +8,7 @@ use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::groups::group_range;
 use keyval_store::direct::ClientOptions;
-use keyval_store::router::raw::{RawCommands, RawReply};
+use keyval_store::router::raw::RawReply;
 use keyval_store::store::Config;
 use keyval_types::{Address, Database, Incarnation, Instant, NodeId, RangeId, ShardId};
 
@@ -19,7 +19,7 @@ use crate::worker::WorkerState;
 
 impl Batch {
     fn add_single_range(&mut self, protocol: Protocol, request: RangeRequest) {
-        self.add_request(protocol, request, KeyMap::Sharded(16).into(), |_| true);
+        self.add_request(protocol, request, (Database::ZERO, KeyMap::Sharded(16).into()), |_| true);
     }
 }
 
@@ -353,21 +353,11 @@ fn confined_scripts_for_sharded_ranges_are_in_flight_together() {
 
 #[test]
 fn a_request_behind_a_raw_write_that_has_failed_is_refused() {
-    use keyval_engine::commands::{Args, Call};
-
-    let dictionary = Arc::new(founded(Spread::Always));
-    let config = Config { me: NodeId(1), incarnation: Incarnation(1), worker: 0, workers: 1, park: Duration::ZERO };
-    let mut worker = WorkerState::new(config);
-    let client =
-        ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
-    let range = request(true).range();
+    let mut worker = new_worker();
     let now = Instant(0);
     for ordering in [Ordering::Causal, Ordering::Strict, Ordering::Slot] {
         let mut batch = Batch::new(ordering);
-        let access = Access::raw(Precedence::Value, range, None, true);
-        let new_list = || worker.new_list(&dictionary, ShardId::starting_at(range), client, now);
-        let (place, list) = batch.add_queued(access, (0, ShardId::starting_at(range)), (client, now), new_list);
-        list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
+        queue_deletion(&mut batch, request(true).range(), true, &mut worker);
         batch.add_single_range(Protocol::Resp2, request(true));
 
         let Some(crate::PipelineStep::Queue(mut list)) = batch.take_queued(false, || now) else {
@@ -382,19 +372,10 @@ fn a_request_behind_a_raw_write_that_has_failed_is_refused() {
 
 #[test]
 fn a_raw_command_behind_a_failed_direct_write_is_refused_and_reported() {
-    use keyval_engine::commands::{Args, Call};
-
-    let dictionary = Arc::new(founded(Spread::Always));
-    let client =
-        ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
-    let range = RangeId(2);
     let now = Instant(0);
     let mut batch = Batch::new(Ordering::Causal);
     let direct = batch.add_direct_write(Protocol::Resp2, access_of(&write("SET", 1)), false);
-    let access = Access::raw(Precedence::Signal, range, None, true);
-    let new_list = || Box::new(RawCommands::new(dictionary, ShardId::starting_at(range), client, now));
-    let (place, list) = batch.add_queued(access, (1, ShardId::starting_at(range)), (client, now), new_list);
-    list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
+    queue_deletion(&mut batch, RangeId(2), true, &mut new_worker());
 
     batch.answer_later(direct as usize, errors::uncertain());
     let step = batch.take_queued(false, || now);
@@ -404,4 +385,60 @@ fn a_raw_command_behind_a_failed_direct_write_is_refused_and_reported() {
     );
     assert!(batch.take_queued(false, || now).is_none());
     assert_eq!(codes(&mut batch), ["-UNCERTAIN", "-TRYAGAIN"]);
+}
+
+fn new_worker() -> WorkerState {
+    WorkerState::new(Config { me: NodeId(1), incarnation: Incarnation(1), worker: 0, workers: 1, park: Duration::ZERO })
+}
+
+/// Adds a raw `DEL` for a shard of one range.
+fn queue_deletion(batch: &mut Batch, range: RangeId, is_plain: bool, worker: &mut WorkerState) {
+    use keyval_engine::commands::{Args, Call};
+
+    let dictionary = Arc::new(founded(Spread::Always));
+    let client =
+        ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
+    let access = Access::raw(Precedence::Signal, range, None, true);
+    let shard = ShardId::starting_at(range);
+    let now = Instant(0);
+    let new_list = |worker: &mut WorkerState| worker.new_list(&dictionary, shard, client, now);
+    let stage = batch.stages.stage_of(access);
+    let (place, list) = batch.add_queued((access, is_plain), (stage, shard), (client, now), worker, new_list);
+    list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
+}
+
+#[test]
+fn four_stages_of_plain_raw_commands_become_a_series_and_a_script_ends_it() {
+    const SCRIPT: u16 = 9;
+    let lists_for = |ranges: &[u16]| {
+        let mut worker = new_worker();
+        let mut batch = Batch::new(Ordering::Strict);
+        ranges.iter().for_each(|range| queue_deletion(&mut batch, RangeId(*range), *range != SCRIPT, &mut worker));
+        let mut lists = Vec::new();
+        while let Some(crate::PipelineStep::Queue(mut list)) = batch.take_queued(false, || Instant(0)) {
+            assert!(batch.take_queued(false, || Instant(0)).is_none(), "one list is in flight at a time");
+            lists.push((list.commands.len(), list.is_series));
+            list.commands.iter_mut().for_each(|command| command.reply = Some(RawReply::Value(Reply::ok().into())));
+            batch.answer_queued(list, &mut worker, |_, _| {});
+        }
+        lists
+    };
+    assert_eq!(lists_for(&[1, 1, 2, 1]), [(2, false), (1, false), (1, false)]);
+    assert_eq!(lists_for(&[1, 1, 2, 1, 3, 3, 1]), [(7, true)]);
+    assert_eq!(lists_for(&[1, 2, 1, 2, SCRIPT, 1]), [(4, true), (1, false), (1, false)]);
+    assert_eq!(lists_for(&[1, SCRIPT, 1, 2, 1, 2]), [(1, false), (1, false), (4, true)]);
+}
+
+#[test]
+fn four_stages_of_plain_requests_become_a_series() {
+    let addresses = |count: u16| {
+        let mut batch = Batch::new(Ordering::Strict);
+        for range in 0..count {
+            let words = vec!["GET".into(), "k".into()].into();
+            batch.add_single_range(Protocol::Resp2, RangeRequest::command(RangeId(range), words, false));
+        }
+        batch.take_requests().unwrap().iter().map(|request| request.to).collect::<Vec<_>>()
+    };
+    assert_eq!(addresses(3), [RangeId(0).into()]);
+    assert_eq!(addresses(4), [Address::Coordinator(Database::ZERO); 4]);
 }

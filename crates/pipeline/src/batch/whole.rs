@@ -258,7 +258,12 @@ mod tests {
     fn with_groups_a_count_starts_after_the_earlier_commands() {
         let mut batch = Batch::new(Ordering::Slot);
         let write = RangeRequest::command(RangeId(0), vec!["SET".into()].into(), true);
-        batch.add_request(Protocol::Resp2, write, keyval_engine::commands::KeyMap::Sharded(16).into(), |_| true);
+        batch.add_request(
+            Protocol::Resp2,
+            write,
+            (Database::ZERO, keyval_engine::commands::KeyMap::Sharded(16).into()),
+            |_| true,
+        );
         add(&mut batch, "DBSIZE", Some(&table(RuleState::Settled)));
         answer(&mut batch, vec![Reply::ok().into()]);
         answer(&mut batch, vec![Reply::Integer(1).into(); 3]);

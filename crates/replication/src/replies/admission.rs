@@ -60,6 +60,7 @@ impl ReplyLog {
             Attempt::First => may_be_evicted,
             // A later write may have survived that the read would now see.
             Attempt::Repeat => may_be_evicted && (may_be_overtaken || !writes),
+            Attempt::Recall => true,
             Attempt::InDoubt(generation) => may_be_evicted || !membership.has_reply_log_since(range, generation),
         };
         if may_have_run { Verdict::Answer(lost()) } else { Verdict::Run }

@@ -47,7 +47,7 @@ impl Senders {
             if id.attempt != Attempt::First {
                 state.resent_below = state.resent_below.max(id.number + 1);
             }
-            if matches!(id.attempt, Attempt::InDoubt(_)) {
+            if matches!(id.attempt, Attempt::InDoubt(_) | Attempt::Recall) {
                 state.in_doubt_below = state.in_doubt_below.max(id.number + 1);
             }
         })

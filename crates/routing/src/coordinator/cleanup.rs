@@ -7,7 +7,7 @@
 //!
 //! A power cut may take an intent that was replicated but not synced. So a coordinator first *probes* the anchors of a committed
 //! transaction, which reply once their intents are durable, and applies nothing before all have (guard D3). If one fails to confirm
-//! its intent, recovery takes over.
+//! its intent, recovery takes over. A series of commands that each use one range promises no atomicity, and is applied at once.
 //!
 //! # Recovery
 //!
@@ -117,8 +117,14 @@ fn parts_of(ranges: Vec<RangeId>, links: &Links) -> Parts {
 }
 
 impl Cleanup {
-    /// Has a committed transaction's intents applied once they are durable, and then its decisions deleted.
-    pub fn apply(&mut self, (transaction, id): (u64, AttemptId), parts: Parts, links: &mut Links) {
+    /// Has a committed transaction's intents applied, and then its decisions deleted.
+    pub fn apply(&mut self, id: AttemptId, parts: Parts, links: &mut Links) {
+        let deciders = parts.anchors().collect();
+        self.end((id, Action::Apply), parts, deciders, links);
+    }
+
+    /// Like [`Cleanup::apply`], once the intents are durable.
+    pub fn apply_when_durable(&mut self, (transaction, id): (u64, AttemptId), parts: Parts, links: &mut Links) {
         let number = links.next_number();
         for anchor in parts.anchors() {
             let recipient = Recipient::Cleanup(Task::Confirm { number, anchor, is_retry: false });
@@ -138,8 +144,7 @@ impl Cleanup {
         let Confirmation { id, parts, transaction, has_failed, .. } =
             self.confirmations.remove(&number).expect("it was just found");
         if !has_failed {
-            let deciders = parts.anchors().collect();
-            self.end((id, Action::Apply), parts, deciders, links);
+            self.apply(id, parts, links);
         }
         // The next group of the line follows the `Apply`, and so finds the keys free.
         links.confirmed.push(transaction);

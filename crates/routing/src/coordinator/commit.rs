@@ -376,16 +376,24 @@ impl Commit {
         links.with_cleanup(|cleanup, links| cleanup.abort(self.id, self.parts, links));
     }
 
-    /// Ends a commit that has succeeded, and has its intents applied. There are no results if recovery
-    /// has committed it, and a head's reply was lost and could not be recalled.
-    pub fn finish(self, links: &mut Links) -> Option<Vec<Finished>> {
-        links.with_cleanup(|cleanup, links| cleanup.apply((self.transaction, self.id), self.parts, links));
-        match self.content {
+    /// Ends a commit that has succeeded, and has its intents applied. Also returns whether that waits
+    /// until they are durable. There are no results if recovery has committed it, and a head's reply
+    /// was lost and could not be recalled.
+    pub fn finish(self, links: &mut Links) -> (Option<Vec<Finished>>, bool) {
+        let finished = match self.content {
             _ if self.content.lacks_results() => None,
             Content::Drafts { finished, .. } | Content::Checked { finished, .. } => Some(finished),
             Content::Commands { division, .. } => {
                 Some(division.finish(links.locator(Address::Coordinator(Database::ZERO))))
             }
-        }
+        };
+        // A power cut cannot tear a member that has used one range. The move of a key uses two.
+        let is_moving = links.dictionary.as_ref().is_some_and(|known| known.groups().is_moving());
+        let awaits_sync = is_moving || finished.as_ref().is_none_or(|members| members.iter().any(|it| it.ranges > 1));
+        links.with_cleanup(|cleanup, links| match awaits_sync {
+            true => cleanup.apply_when_durable((self.transaction, self.id), self.parts, links),
+            false => cleanup.apply(self.id, self.parts, links),
+        });
+        (finished, awaits_sync)
     }
 }

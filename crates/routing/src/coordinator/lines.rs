@@ -42,7 +42,8 @@ pub(super) struct Turn {
 impl Lines {
     /// Returns the transactions with their turn if they may start now, and otherwise keeps them.
     pub fn enter(&mut self, mut members: Vec<Member>) -> Option<(Vec<Member>, Turn)> {
-        let footprints: Vec<Footprint> = members.iter().map(|member| Footprint::of(&member.request)).collect();
+        let writes = members.iter().any(|member| member.request.write);
+        let footprints: Vec<Footprint> = members.iter().map(|member| Footprint::of(&member.request, writes)).collect();
         let must_lead = footprints[0].has_watches;
         let mut keys: Vec<u64> = footprints.into_iter().flat_map(|footprint| footprint.keys).collect();
         let known = keys.iter().find_map(|key| self.keys.get(key)).map(|(line, _)| *line);

@@ -62,6 +62,7 @@ use self::waits::{Action, Waits};
 use crate::Machine;
 use crate::own_limits::OwnLimits;
 use crate::router::diversion::{CoordinatorWork, Run, RunId};
+use crate::router::raw::{RawInput, RawLists};
 use crate::router::{self, Effect, Input, LostPrepare, Router};
 use keyval_dictionary::Dictionary;
 use keyval_dictionary::groups::{Evidence, GroupChange, MoveProgress};
@@ -154,6 +155,15 @@ impl Machine for Coordinator {
                 if requests.first().is_some_and(RangeRequest::is_spanning) =>
             {
                 self.start_pipeline(Owner::Session(ticket), session, requests);
+            }
+            Input::Raw(RawInput::Submit(lists)) if lists.iter().any(|list| list.is_series) => {
+                let (series, others): (RawLists, RawLists) = lists.into_iter().partition(|list| list.is_series);
+                self.router.step(now, Input::Raw(RawInput::Submit(others)), effects);
+                for list in series {
+                    let requests = list.to_series();
+                    let session = list.session;
+                    self.start_pipeline(Owner::List(list), session, requests);
+                }
             }
             Input::Overdue(overdue) => self.links.with_cleanup(|cleanup, links| cleanup.on_overdue(overdue, links)),
             input => {

@@ -3,13 +3,14 @@
 //! Like a head, the coordinator keeps the order of a batch for one address, and nothing more.
 //! The order across ranges belongs to the connection (`keyval_pipeline`), which submits transactions apart from other requests.
 //!
-//! - Consecutive transactions run as one group, and consecutive reads as one snapshot.
+//! - Consecutive transactions run as one group, and consecutive reads as one snapshot. In a *series* of
+//!   plain commands, the reads join the group of the writes.
 //! - The commands that heads divert come back from the router as such a batch too.
 //! - Once a write has failed for lack of a head, the transactions behind it are refused (guard G31 in docs/internals/protocol.md).
 
 use std::collections::VecDeque;
 
-use keyval_engine::commands::cross_range::Footprint;
+use keyval_engine::commands::cross_range::{Footprint, is_plain};
 use keyval_messages::cross_range::Report;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
@@ -20,10 +21,11 @@ use super::Coordinator;
 use super::lines::MAX_GROUP_MEMBERS;
 use super::links::Links;
 use super::read_window::Reservation;
-use super::snapshots::is_snapshot;
+use super::snapshots::is_idle_deletion;
 use super::sweep::TaskId;
 use crate::router::Effect;
 use crate::router::diversion::RunId;
+use crate::router::raw::{RawCommands, RawEffect};
 
 /// Where a reply belongs: the number of a pipeline, and the position of the command in it.
 pub(super) type Origin = (u64, u32);
@@ -36,6 +38,8 @@ pub(super) type Group = SmallVec<[(Origin, RangeRequest); 1]>;
 pub(super) enum Owner {
     /// A session, with this ticket.
     Session(u64),
+    /// A session that gets the replies in this list.
+    List(Box<RawCommands>),
     Router(RunId),
     Sweep(TaskId),
     Fetch,
@@ -50,6 +54,8 @@ pub(super) struct Pipeline {
     writes: SmallVec<[bool; 16]>,
     /// The position of the first write that has failed for lack of a head.
     failed: Option<u32>,
+    /// Whether a group has failed as a whole, so that the remaining commands run one by one.
+    is_separated: bool,
     /// How many commands have started and are not answered yet.
     running: usize,
     /// Present while the running commands are reads that take a part of the coordinator's read window.
@@ -60,8 +66,9 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     fn answer(&mut self, place: u32, reply: Response, effects: &mut Vec<Effect>) {
-        match self.owner {
-            Owner::Session(ticket) => effects.push(Effect::Answer { ticket, place, reply }),
+        match &mut self.owner {
+            Owner::Session(ticket) => effects.push(Effect::Answer { ticket: *ticket, place, reply }),
+            Owner::List(list) => list.commands[place as usize].answer(reply),
             Owner::Router(_) | Owner::Sweep(_) | Owner::Fetch => self.replies.push((place, reply)),
         }
     }
@@ -93,8 +100,16 @@ impl Coordinator {
         debug_assert!(requests.iter().all(RangeRequest::is_spanning), "{requests:?}");
         let writes = requests.iter().map(|request| request.write).collect();
         let queued = (0..).zip(requests.into_iter().map(|request| RangeRequest { session, ..request })).collect();
-        let pipeline =
-            Pipeline { owner, queued, writes, failed: None, running: 0, reservation: None, replies: Vec::new() };
+        let pipeline = Pipeline {
+            owner,
+            queued,
+            writes,
+            failed: None,
+            is_separated: false,
+            running: 0,
+            reservation: None,
+            replies: Vec::new(),
+        };
         let number = self.links.next_number();
         self.pipelines.insert(number, pipeline);
         self.advance(number);
@@ -133,6 +148,7 @@ impl Coordinator {
         let Pipeline { owner, replies, .. } = self.pipelines.remove(&number).expect("it is being advanced");
         match owner {
             Owner::Session(_) => {}
+            Owner::List(list) => self.links.effects.push(Effect::Raw(RawEffect::Answered(list))),
             Owner::Router(run) => self.finished_runs.push((run, replies)),
             Owner::Sweep(task) => {
                 self.sweeps.on_pulled(self.links.now.instant, task, &replies[0].1.clone().into_reply())
@@ -149,29 +165,33 @@ impl Coordinator {
             return self
                 .with_waits(|waits, links| waits.on_request((waiter, blocking), (number, place), request, links));
         }
-        // A head that has diverted a read would not serve its part of a snapshot either.
-        let is_of_session = matches!(pipeline.owner, Owner::Session(_));
+        let is_of_session = matches!(pipeline.owner, Owner::Session(_) | Owner::List(_));
         let is_diverted = matches!(pipeline.owner, Owner::Router(_));
-        let links = &self.links;
-        let kind = |request: &RangeRequest| (request.to, request.write, is_of_session && is_snapshot(request, links));
-        let first = kind(&request);
+        let is_series = is_of_session && is_plain(&request);
+        let first = (request.to, request.write);
+        let may_join = |next: &RangeRequest| match is_series {
+            true => next.to == first.0 && is_plain(next),
+            false => (next.to, next.write) == first && !Footprint::of(next, next.write).has_watches,
+        };
+        let max_members = if pipeline.is_separated { 1 } else { MAX_GROUP_MEMBERS };
         let mut group = Group::from_buf([((number, place), request)]);
-        while group.len() < MAX_GROUP_MEMBERS
-            && let Some((place, next)) =
-                pipeline.queued.pop_front_if(|(_, next)| kind(next) == first && !Footprint::of(next).has_watches)
+        while group.len() < max_members
+            && let Some((place, next)) = pipeline.queued.pop_front_if(|(_, next)| may_join(next))
         {
             group.push(((number, place), next));
         }
         pipeline.running = group.len();
-        match first {
-            (_, false, true) => {
-                if let Some(reads) = self.read_window.admit(self.links.now.instant, group) {
-                    self.start_reads(reads);
-                }
+        // A head that has diverted a read would not serve its part of a snapshot either.
+        if is_diverted {
+            self.start_diverted(group);
+        } else if is_series && group.iter().all(|(_, request)| !request.write) {
+            if let Some(reads) = self.read_window.admit(self.links.now.instant, group) {
+                self.start_reads(reads);
             }
-            (_, true, true) => self.start_snapshot(group),
-            _ if is_diverted => self.start_diverted(group),
-            _ => self.begin_all(group),
+        } else if is_series && group.iter().all(|(_, request)| is_idle_deletion(request, &self.links)) {
+            self.start_snapshot(group);
+        } else {
+            self.begin_all(group);
         }
     }
 
@@ -180,6 +200,7 @@ impl Coordinator {
         let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
         pipeline.queued.push_front((place, request));
         pipeline.running -= 1;
+        pipeline.is_separated = true;
     }
 
     /// Answers a running command of a pipeline, and starts the next commands after the last one.
@@ -195,7 +216,7 @@ impl Coordinator {
             Owner::Session(ticket) => (*ticket, place),
             Owner::Router(run) if Links::owns(run.ticket) => return,
             Owner::Router(run) => (run.ticket, run.places[place as usize]),
-            Owner::Sweep(_) | Owner::Fetch => return,
+            Owner::List(_) | Owner::Sweep(_) | Owner::Fetch => return,
         };
         self.links.effects.push(Effect::Coordinated { ticket, place, report });
     }

@@ -9,6 +9,8 @@
 
 use std::collections::VecDeque;
 
+use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_types::Instant;
 
@@ -53,6 +55,10 @@ impl Reservation {
     }
 }
 
+fn key_count(request: &RangeRequest) -> usize {
+    Call::new(Args(&arg_list(&request.words))).map_or(0, |call| call.keys().count())
+}
+
 impl ReadWindow {
     fn is_full(&self) -> bool {
         self.keys.saturating_mul(self.value_bytes) >= WINDOW_BYTES
@@ -68,7 +74,7 @@ impl ReadWindow {
     }
 
     pub fn reserve(&mut self, reads: &Group) -> Reservation {
-        let keys = reads.iter().map(|(_, request)| request.words.len().saturating_sub(1)).sum();
+        let keys = reads.iter().map(|(_, request)| key_count(request)).sum();
         self.keys += keys;
         Reservation { keys, reply_bytes: 0 }
     }

@@ -1,4 +1,4 @@
-//! Runs `MGET`, `EXISTS` and `TOUCH` over several shards as one atomic read, in one round trip and without locks.
+//! Runs `MGET`, or a series of reads, over several shards as one atomic read, in one round trip and without locks.
 //!
 //! Each head replies with its part and with the *age* of the keys: how long they had been unchanged. If every age exceeds the time
 //! from sending the requests to that reply, all values were current when the requests were sent (guard T16 in docs/internals/protocol.md).
@@ -16,7 +16,6 @@ use std::time::Duration;
 use keyval_engine::commands::cross_range::Division;
 use keyval_engine::commands::cross_range::batch::{ReadOptions, Snapshot as Item, Verdict};
 use keyval_engine::commands::signal::is_unavailable;
-use keyval_engine::commands::{Args, Call, Route, arg_list};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::request::{BatchKind, RangeRequest};
@@ -63,12 +62,10 @@ pub(super) struct Snapshot {
     counts_lookups: bool,
 }
 
-/// Whether a request for the coordinator can run as a snapshot.
-pub(super) fn is_snapshot(request: &RangeRequest, links: &Links) -> bool {
-    let may_write = || links.dictionary.as_ref().is_some_and(|known| known.paused.is_none());
-    let is_read = !request.write || links.odds.deletions_miss() && is_deletion(request) && may_write();
-    let is_split = |call: Call<'_>| matches!(call.command.work.route, Route::Split(_));
-    is_read && Call::new(Args(&arg_list(&request.words))).is_some_and(is_split)
+/// Whether a request is a deletion that will probably find no key, and so may begin as a snapshot.
+pub(super) fn is_idle_deletion(request: &RangeRequest, links: &Links) -> bool {
+    let may_write = links.dictionary.as_ref().is_some_and(|known| known.paused.is_none());
+    may_write && links.odds.deletions_miss() && is_deletion(request)
 }
 
 impl Snapshot {
@@ -121,7 +118,7 @@ impl Coordinator {
             return self.begin_all(reads);
         };
         let snapshot = Snapshot {
-            counts_lookups: !reads[0].1.write,
+            counts_lookups: !reads[0].1.write && division.is_by_key(),
             reads,
             groups: self.links.groups(),
             streaks: smallvec![0; division.parts()],

@@ -117,7 +117,7 @@ pub(super) struct Outcome {
 #[derive(Debug)]
 pub(super) struct Transaction {
     number: u64,
-    /// The clients' transactions, in the order in which they run. Either all of them may write, or none.
+    /// The clients' transactions, in the order in which they run.
     members: Vec<Member>,
     has_script: bool,
     /// Since when the transaction has been waiting for the node's first dictionary, or for paused writes to resume.
@@ -215,7 +215,7 @@ impl Transaction {
     }
 
     fn writes(&self) -> bool {
-        self.members[0].request.write
+        self.members.iter().any(|member| member.request.write)
     }
 
     pub fn attempt(&self) -> Option<AttemptId> {
@@ -508,8 +508,9 @@ impl Transaction {
             links.odds.note_script(&self.members[0].request, true);
         }
         self.report.ranges = commit.ranges() as u32;
-        self.outcome.has_intents = true;
-        match commit.finish(links) {
+        let (finished, awaits_sync) = commit.finish(links);
+        self.outcome.has_intents = awaits_sync;
+        match finished {
             Some(finished) => self.finish(finished, links),
             None => self.end_all(&lost_results(), Ending::Uncertain),
         }
@@ -641,6 +642,7 @@ impl Transaction {
             let mut report = Report { ranges, ending, ..std::mem::take(&mut self.report) };
             report.waits += u32::from(member.waited.is_some());
             report.waited += member.waited.unwrap_or_default();
+            let reply = if is_uncertain(&reply) && !member.request.write { errors::try_again() } else { reply };
             self.outcome.replies.push((member, reply, report));
         }
     }

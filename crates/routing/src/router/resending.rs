@@ -66,9 +66,10 @@ impl Numbering {
         let id = request.id.take();
         let generation = id.and_then(|id| match id.attempt {
             Attempt::InDoubt(generation) => Some(generation),
-            Attempt::First | Attempt::Repeat => None,
+            Attempt::First | Attempt::Repeat | Attempt::Recall => None,
         });
-        Self { is_wanted: false, id, generation, loss: generation.map(|_| refusals::unanswered("the head")) }
+        let is_in_doubt = generation.is_some() || id.is_some_and(|id| id.attempt == Attempt::Recall);
+        Self { is_wanted: false, id, generation, loss: is_in_doubt.then(|| refusals::unanswered("the head")) }
     }
 
     pub fn has_id(&self) -> bool {
@@ -133,6 +134,7 @@ impl Router {
         let numbering = &mut batch.commands[command.index as usize].numbering;
         let (generation, is_in_doubt) = (*numbering.generation.get_or_insert(generation), numbering.is_in_doubt());
         let mut id = match numbering.id.filter(|_| !(is_in_doubt && planted::is(Bug::Resent))) {
+            Some(id) if id.attempt == Attempt::Recall => WriteId { version, ..id },
             Some(id) if is_in_doubt => WriteId { version, attempt: Attempt::InDoubt(generation), ..id },
             Some(id) => WriteId { version, attempt: Attempt::Repeat, ..id },
             None => {

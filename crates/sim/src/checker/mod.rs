@@ -21,6 +21,7 @@ mod losses;
 mod monotonic;
 mod objects;
 mod one_commander;
+pub(crate) mod one_order;
 pub(crate) mod ordering;
 mod pops;
 mod readers;

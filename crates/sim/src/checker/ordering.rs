@@ -75,15 +75,6 @@ fn precedes(earlier: &OrderedWrite, later: &OrderedWrite, ordering: Ordering, ma
     }
 }
 
-/// Checks two strict clients that each wrote a key and then read the other's. Each entry is the fate of a client's write, and whether
-/// its read missed.
-pub(crate) fn check_crossed_reads(clients: [(Fate, bool); 2]) -> Result<(), String> {
-    match clients == [(Fate::Acknowledged, true); 2] {
-        true => Err("two clients each wrote a key, and then missed the other's".into()),
-        false => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,12 +119,5 @@ mod tests {
     fn a_refused_write_that_is_seen_is_found() {
         let [_, seen] = pair(Fate::Acknowledged, 0, (Level::Value, 0));
         assert_eq!(verdicts(&[OrderedWrite { fate: Fate::Unavailable, ..seen }]), [false; 3]);
-    }
-
-    #[test]
-    fn two_clients_that_miss_each_other_are_found() {
-        let holds = |other| check_crossed_reads([(Fate::Acknowledged, true), other]).is_ok();
-        let others = [(Fate::Acknowledged, false), (Fate::Rejected, true), (Fate::Acknowledged, true)];
-        assert_eq!(others.map(holds), [true, true, false]);
     }
 }

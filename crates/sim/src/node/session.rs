@@ -258,7 +258,7 @@ impl Session {
         let request = self.address(request, node);
         let locator = node.planner().locator();
         let is_confined = |script: &RangeRequest| node.is_confined(Args(&arg_list(&script.words)), locator);
-        self.pipeline.batch.add_request(self.client.protocol, request, locator, is_confined);
+        self.pipeline.batch.add_request(self.client.protocol, request, (self.client.database, locator), is_confined);
     }
 }
 

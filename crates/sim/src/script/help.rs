@@ -63,7 +63,7 @@ pub const COMMANDS: &[(&str, &str)] = &[
     ),
     (
         "n1: pipeline \"set job 7\" \"lpush queue job\"",
-        "sends several commands on one connection, in causal order; it does not wait, and `answers` shows the replies",
+        "sends several commands on one connection; it does not wait, and `answers` shows the replies",
     ),
     (
         "clients 4 [keys=24] [others=25] [collections=50], rest",

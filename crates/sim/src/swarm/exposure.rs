@@ -40,8 +40,12 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         OldEpoch | PromotedUnasked | CaughtUpOnce | DroppedCopyCounts | ChunksMissWrites | HalfCopyKept
         | RecipesToJoiner | GateUnbound | GateBreaks => has_focus(Focus::Transfers),
 
-        Resent | ReplyNotReplicated | RepliesNotCopied | LowWaterEarly | ReadNotNumbered => has_focus(Focus::Pipelines),
-        StageSkipped | FailureForgotten => plan.has_pipelines && plan.database == Database::ZERO && starts_spread,
+        Resent | ReplyNotReplicated | RepliesNotCopied | LowWaterEarly | ReadNotNumbered | ReadBeforeResend => {
+            has_focus(Focus::Pipelines)
+        }
+        StageSkipped | ShardOvertakes | FailureForgotten => {
+            plan.has_pipelines && plan.database == Database::ZERO && starts_spread
+        }
 
         WindowSlides | RingSkipped | GapReplayed | LastCopyUnsynced | PowerCutIgnored => is_behind,
         IntentUnsynced => is_behind && plan.spans_ranges && starts_spread && !plan.upgrades,

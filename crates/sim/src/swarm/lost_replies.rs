@@ -101,11 +101,15 @@ impl Nemesis {
         Some(())
     }
 
-    /// Deposes a head that has replicated its own clients' writes and waits for the acknowledgements. It lives on, and must ask its
-    /// successor for the replies.
+    /// Deposes a head that has run its own clients' writes and waits for the acknowledgements. It lives on, and must ask its
+    /// successor for the replies. Sometimes that has not received the writes.
     fn depose_own_head(&mut self, world: &mut World) -> Option<()> {
         let Target { tag, range, head, followers, .. } = self.find_target(world, |it| !it.followers.is_empty())?;
         followers.iter().for_each(|follower| world.hold(*follower, head, Lane::Data));
+        if self.random.gen_ratio(1, 2) {
+            world.hold(head, followers[0], Lane::Data);
+        }
+        (0..2 * ROUNDS).for_each(|_| world.start_shared_keys(head, Some(tag)));
         self.write(world, head, tag);
         // The cut is healed as soon as the range has moved, so that the resend is in time.
         let others: Vec<Host> = world.hosts().filter(|host| *host != head).collect();
@@ -113,9 +117,11 @@ impl Nemesis {
             world.cut(head, *other);
         }
         self.await_new_head(world, range, head);
+        self.wait_during(world, round_trip(world) * 8);
         for other in others {
             world.heal(head, other);
             world.release(other, head);
+            world.release(head, other);
         }
         Some(())
     }

@@ -5,8 +5,9 @@
 //!   synced each write that it acknowledges.
 //! - `verdict`: a recovery that says that nothing was lost has lost nothing.
 //! - `atomic`: no archive from which a range can recover lacks an intent of a transaction that another range has begun to apply.
+//!   A series promises no atomicity. It is told apart by being applied before any anchor is probed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_dictionary::Dictionary;
 use keyval_engine::commands::cross_range::batch::{Action, Prepare, Resolve, items};
@@ -31,6 +32,8 @@ pub(super) struct Durability {
     expects_replicas_since: Option<u64>,
     /// The anchors of each attempt that has been asked to prepare and not to end, with their generations at that time.
     prepared: BTreeMap<AttemptId, Vec<(RangeId, Generation)>>,
+    /// Those of them whose anchors have been probed.
+    probed: BTreeSet<AttemptId>,
 }
 
 impl World {
@@ -116,8 +119,13 @@ impl World {
                 let anchors = participants.anchors.iter().filter_map(with_generation).collect();
                 self.durability.prepared.entry(prepare.id).or_insert(anchors);
             } else if *kind == BatchKind::Resolve
+                && let Some(Resolve { action: Action::Probe, id, .. }) = Resolve::parse(item)
+            {
+                self.durability.probed.insert(id);
+            } else if *kind == BatchKind::Resolve
                 && let Some(Resolve { action: action @ (Action::Apply | Action::Abort), id, .. }) = Resolve::parse(item)
                 && let Some(anchors) = self.durability.prepared.remove(&id)
+                && self.durability.probed.remove(&id)
                 && action == Action::Apply
                 && let Some(what) = anchors.into_iter().find_map(|anchor| self.find_unsynced_intent(id, anchor))
             {

@@ -14,7 +14,7 @@ use super::patience::Sending;
 use super::requests::Payload;
 use super::{Event, RequestOutcome, Requester, World};
 use crate::client::pipelines::{
-    Cleanup, CrossedReads, Exchange, Jobs, OwnedKeys, Pipeline, Round, Route, has_code, is_success,
+    Cleanup, Exchange, Jobs, OwnedKeys, Pipeline, Round, Route, SharedKeys, has_code, is_success,
 };
 use crate::clock::Time;
 use crate::network::{Host, between};
@@ -119,16 +119,19 @@ impl World {
     /// Starts a round of any kind at any node.
     pub(crate) fn start_random_round(&mut self) {
         let Some(home) = self.random_process(None) else { return };
-        match self.random.gen_range(0..8) {
+        match self.random.gen_range(0..10) {
             0..4 => self.start_owned_keys(home, None),
             4..7 => self.start_jobs(home, None),
-            _ => {
-                let id = self.next_id();
-                let mut round = CrossedReads::draw(id, &mut self.random);
-                self.untag_sometimes(&mut round, None);
-                self.start_round_at(home, id, Box::new(round));
-            }
+            _ => self.start_shared_keys(home, None),
         }
+    }
+
+    /// Starts a round that checks for one order. With `target`, its keys are in the slot of that hash tag.
+    pub(crate) fn start_shared_keys(&mut self, home: Host, target: Option<u32>) {
+        let id = self.next_id();
+        let mut round = SharedKeys::draw(id, target, &mut self.random);
+        self.untag_sometimes(&mut round, target);
+        self.start_round_at(home, id, Box::new(round));
     }
 
     /// Starts a round that checks exactly-once. With `target`, its writes go from `home` to the slot of that hash tag.
@@ -191,7 +194,7 @@ impl World {
 
     /// Sends a scenario's pipeline to a host's client port, in the default ordering. Returns the first of its consecutive ids.
     pub(crate) fn send_scenario_pipeline(&mut self, host: Host, commands: &[String], timeout: Duration) -> u64 {
-        self.submit(host, Payload::Pipeline(split_all(commands), Ordering::Causal), Requester::Story, timeout)
+        self.submit(host, Payload::Pipeline(split_all(commands), Ordering::default()), Requester::Story, timeout)
     }
 
     /// Records the outcome of these commands of the request `id`, if a round has sent it.
@@ -283,7 +286,7 @@ mod tests {
             let names: Vec<_> = world.pipeline_counts().into_keys().map(|name| &name["pipeline_".len()..]).collect();
             let routes = ["batches_to_routers", "bundles_to_nodes", "bundles_to_workers", "calls_from_raw_bytes"];
             let rounds =
-                ["causal_order", "commands_answered", "crossed_reads", "exactly_once", "slot_order", "strict_order"];
+                ["causal_order", "commands_answered", "exactly_once", "one_order", "slot_order", "strict_order"];
             let mut expected = [&routes[..], &rounds].concat();
             expected.sort_unstable();
             assert_eq!(names, expected, "database {database}");

@@ -171,11 +171,11 @@ impl World {
             }
             Payload::InSession(request) => self.on_requests(host, process, id, vec![request], false),
             Payload::Commands(commands, port) => {
-                let ordering = if port == PortKind::Plain { Ordering::Causal } else { Ordering::Slot };
+                let ordering = if port == PortKind::Plain { Ordering::default() } else { Ordering::Slot };
                 self.accept(host, process, Connection { id, commands, port, ordering, database });
             }
             Payload::InDatabase(database, command) => {
-                let (commands, port, ordering) = (vec![command], PortKind::Plain, Ordering::Causal);
+                let (commands, port, ordering) = (vec![command], PortKind::Plain, Ordering::default());
                 self.accept(host, process, Connection { id, commands, port, ordering, database });
             }
             Payload::Pipeline(commands, ordering) => {

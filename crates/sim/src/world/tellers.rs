@@ -8,7 +8,6 @@ use keyval_dispatch as commands;
 use keyval_dispatch::Layout;
 use keyval_dispatch::transaction::note_relocated;
 use keyval_dispatch::transaction::{Continuation, Routing, Step, Transaction};
-use keyval_engine::commands::cross_range::may_escape;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Rejection;
@@ -236,14 +235,11 @@ impl World {
     fn teller_sends_pipeline(&mut self, index: usize, transactions: Vec<Vec<String>>) {
         let commands: Vec<Vec<Bytes>> =
             transactions.iter().flatten().map(|command| split(command).into_vec()).collect();
-        // In the default ordering, a command for another range may overtake a script that has never escaped before.
-        let has_script = commands.iter().any(|command| may_escape(command));
-        let ordering = if has_script { Ordering::Strict } else { Ordering::Causal };
         let teller = &mut self.tellers[index];
         let lengths = transactions.iter().map(Vec::len).collect();
         teller.pipeline = Some(PipelineReplies { lengths, replies: vec![None; commands.len()] });
         let (at, timeout) = (teller.at, teller.timeout());
-        self.submit(at, Payload::Pipeline(commands, ordering), Requester::Teller(index), timeout);
+        self.submit(at, Payload::Pipeline(commands, Ordering::default()), Requester::Teller(index), timeout);
     }
 
     fn start_task(&mut self, index: usize) {
@@ -291,7 +287,9 @@ impl World {
     /// Handles the outcome of the commands at these positions of a transfer client's request.
     pub(super) fn on_teller_outcome(&mut self, index: usize, positions: &[usize], outcome: &RequestOutcome) {
         let sending = self.tellers[index].sending.clone();
-        self.check_patience(sending.as_ref(), "a transaction", outcome);
+        if self.tellers[index].continuation.is_none() {
+            self.check_patience(sending.as_ref(), "a transaction", outcome);
+        }
         let teller = &mut self.tellers[index];
         let mut reply =
             if let RequestOutcome::Reply(reply) = outcome { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
@@ -304,6 +302,10 @@ impl World {
             let relocated = (0..).zip(parts).filter(|(_, part)| response_of((*part).clone()).is(Rejection::Relocated));
             relocated.for_each(|(index, _)| note_relocated(&mut continuation, index));
             reply = teller.transaction.resume(continuation, reply, |_, _| unreachable!("it queues only data commands"));
+            // The client gets the session's reply, which hides that a `WATCH` was relocated.
+            if matches!(outcome, RequestOutcome::Reply(_)) {
+                self.check_patience(sending.as_ref(), "a transaction", &RequestOutcome::Reply(reply.clone()));
+            }
         }
         self.teller_receives(index, &reply);
     }

@@ -11,7 +11,6 @@ use keyval_messages::tasks::Task;
 use keyval_types::Database;
 
 use crate::actors::client::script_orders::{send_order, uncertain};
-use crate::actors::client::server_actions::serving_peers;
 use crate::actors::control::tasks;
 use crate::actors::state::node::Node;
 
@@ -28,7 +27,7 @@ pub async fn commit(node: &Arc<Node>, database: Database, edit: IndexEdit) -> Re
     result.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))?;
     if let Some(adopted) = node.adopted() {
         // The client's next command may reach any node. One that does not answer adopts the change when it catches up.
-        let nodes = serving_peers(node).into_iter().chain([node.me.id]).collect();
+        let nodes = node.serving_peers().into_iter().chain([node.me.id]).collect();
         let _ = tasks::run_on(node, nodes, Task::Adopt(adopted.dictionary.version)).await;
     }
     Ok(())

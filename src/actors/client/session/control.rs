@@ -73,10 +73,12 @@ pub(super) fn perform(core: &Core, action: Action) {
     match action {
         Action::Acl(_) => unreachable!("these commands run alone, and a transaction refuses them"),
         Action::Kill(ids) => ids.into_iter().for_each(|id| core.node.kill_client(id)),
-        Action::Pause(length, mode) => core.node.clients.pause.begin(core.node.now().instant, length, mode),
-        // Nothing needs to be awaited: commands whose replies wait go through `run_alone`, or through `exec_tail`.
-        Action::Server(action) => drop(server_actions::start(&core.node, action)),
-        Action::Unpause => core.node.clients.pause.end(),
+        // The commands whose replies wait for their actions go through `run_alone`, or through `exec_tail`.
+        Action::Server(action) => {
+            if let Some(pending) = server_actions::start(&core.node, core.connection.endpoint, action) {
+                actix_rt::spawn(pending);
+            }
+        }
         // Within a transaction, the present counts are the reply.
         Action::Wait(_) => {}
         Action::Unblock(client, interruption) => core.node.unblock_client(client, interruption),

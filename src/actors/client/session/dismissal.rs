@@ -4,13 +4,14 @@
 //! - A node that stays cut off from the majority sends its clients away. Commands that have had no
 //!   effect get no reply, as if the node had restarted, so that clients try them elsewhere. A write
 //!   in doubt keeps its connection open until its outcome is known.
+//! - After `SENTINEL FAILOVER`, the old primary closes connections once their commands are answered.
 
 use std::time::Duration;
 
 use actix::{AsyncContext, Message};
 use keyval_store::router;
 use keyval_types::{Instant, Now};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::actor::{Context, Handles};
 use super::{Core, Session};
@@ -43,6 +44,8 @@ pub(super) struct Dismissal {
     is_cut_off: bool,
     /// Keeps a closing node from exiting. It turns true when the node will wait no longer.
     exit_hold: Option<watch::Receiver<bool>>,
+    /// Keep each `CLIENT PAUSE` from replying while a write of this client may still be applied.
+    pause_holds: Vec<mpsc::Sender<()>>,
 }
 
 impl Dismissal {
@@ -56,10 +59,29 @@ impl Dismissal {
     #[inline]
     pub fn note_progress(&mut self, core: &Core) {
         self.exit_hold.take_if(|_| core.is_answered());
+        let may_write = || core.pipeline.is_waiting() && core.pipeline.batch.has_open_write();
+        if !self.pause_holds.is_empty() && !may_write() {
+            self.pause_holds = Vec::new();
+        }
+    }
+
+    pub fn hold_pause(&mut self, hold: mpsc::Sender<()>, core: &Core) {
+        self.pause_holds.push(hold);
+        self.note_progress(core);
     }
 }
 
 impl Session {
+    /// Spares the connections for which this node may be a sentinel.
+    pub(super) fn on_demoted(&mut self, context: &mut Context) {
+        let connection = &self.core.connection;
+        let is_for_sentinel = connection.state.subscriptions.any() || connection.command.starts_with("sentinel|");
+        if !is_for_sentinel && !self.core.client.is_internal() {
+            self.core.closing = true;
+            self.settle(context);
+        }
+    }
+
     /// Checks whether the session waits for the mesh. Returns since when, if it does so for a write.
     pub(super) fn check_wait(&mut self, now: Instant) -> Option<Instant> {
         let is_waiting = self.core.pipeline.is_waiting() || self.blocking.is_in_doubt();

@@ -113,7 +113,9 @@ impl Session {
                     let reply = self.start_search(spec, arguments);
                     return Some(Box::pin(async move { Some(reply.await) }));
                 }
-                _ if spec.name == "config|set" => return Some(configure_queued(&mut self.core, spec, &arguments)),
+                _ if matches!(spec.name, "config|set" | "client|pause" | "client|unpause") => {
+                    return Some(act_queued(&mut self.core, spec, &arguments));
+                }
                 _ => self.run_locally(spec, &arguments),
             };
             tail.remainder.answer(reply);
@@ -150,11 +152,11 @@ impl Session {
     }
 }
 
-fn configure_queued(core: &mut Core, spec: &'static Spec, arguments: &[Bytes]) -> Wait {
+fn act_queued(core: &mut Core, spec: &'static Spec, arguments: &[Bytes]) -> Wait {
     let view = core.connection.view(&core.node, spec);
     let CommandOutcome { reply, action, .. } = connection::run(&mut core.connection.state, &view, spec, arguments);
     let pending = match action {
-        Some(Action::Server(action)) => server_actions::start_for(&core.node, core.connection.endpoint, action),
+        Some(Action::Server(action)) => server_actions::start(&core.node, core.connection.endpoint, action),
         _ => None,
     };
     Box::pin(async move {

@@ -292,6 +292,7 @@ impl Session {
         if self.count_memory() {
             self.core.node.evict_client(self.core.client.id);
         }
+        self.dismissal.note_progress(&self.core);
         true
     }
 
@@ -426,6 +427,8 @@ impl Handles<Signalled> for Session {
                     self.blocking.on_answer(&mut self.core, &mut self.listening, id, reply, context)
                 }
                 Signal::Notice(notice) => self.notices.add(&mut self.core, notice),
+                Signal::AwaitWrites(hold) => self.dismissal.hold_pause(hold, &self.core),
+                Signal::Demoted => self.on_demoted(context),
             }
         }
     }

@@ -93,7 +93,7 @@ impl Session {
         {
             return Some(arguments);
         }
-        let peers = mesh_clients::peers(&self.core.node);
+        let peers = self.core.node.serving_peers();
         if peers.is_empty() {
             return Some(arguments);
         }

@@ -74,7 +74,8 @@ impl Core {
         let locator = self.connection.planner(&self.node).locator();
         let is_confined =
             |script: &RangeRequest| self.connection.is_confined(&self.node, Args(&arg_list(&script.words)), locator);
-        self.pipeline.batch.add_request(self.connection.protocol(), request, locator, is_confined);
+        let database = self.connection.database();
+        self.pipeline.batch.add_request(self.connection.protocol(), request, (database, locator), is_confined);
     }
 
     pub(super) fn replan_after(&self, pause: Duration) {

@@ -30,7 +30,7 @@ pub(super) fn run_alone(core: &mut Core, spec: &'static Spec, arguments: Command
         core.node.run_command(&mut core.connection.state, (&view, Some(endpoint)), spec, &arguments);
     let reply = discovery::adapt_reply(core, spec, reply);
     let Some(Action::Server(action)) = action else { return core.reply(reply) };
-    match server_actions::start_for(&core.node, endpoint, action) {
+    match server_actions::start(&core.node, endpoint, action) {
         Some(pending) => core.suspend(async { Resume::Reply(pending.await.err().unwrap_or(reply)) }, context),
         None => core.reply(reply),
     }

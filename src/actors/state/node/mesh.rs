@@ -69,6 +69,13 @@ impl Node {
         }
     }
 
+    /// The other nodes that are up.
+    pub fn serving_peers(&self) -> Vec<NodeId> {
+        let observed = self.observed();
+        let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
+        members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != self.me.id).collect()
+    }
+
     /// The latest committed state that this node knows.
     pub fn published(&self) -> Option<Arc<Published>> {
         read(&self.view.published).clone()

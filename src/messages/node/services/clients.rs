@@ -1,4 +1,6 @@
-//! The calls that extend `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` to another node's clients.
+//! The calls that extend commands such as `CLIENT LIST` and `CLIENT PAUSE` to another node's clients.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,6 +12,25 @@ pub enum ClientsRequest {
     Select(SelectClients),
     /// Kills or unblocks clients that were selected before.
     Act(ActOnClients),
+    /// Needs feature level 14.
+    Control(ControlClients),
+}
+
+/// Acts on all clients of a node. The response comes when that has taken effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ControlClients {
+    /// Holds their commands. It has taken effect once the writes that had started are answered.
+    Pause {
+        /// For how long.
+        #[serde(with = "keyval_types::span")]
+        length: Duration,
+        /// Whether reads are held too.
+        holds_reads: bool,
+    },
+    /// Ends a pause.
+    Unpause,
+    /// Closes the ordinary connections of the client port, so that Sentinel clients ask for the primary again.
+    Disconnect,
 }
 
 impl ClientsRequest {
@@ -18,6 +39,7 @@ impl ClientsRequest {
         let contents = match self {
             Self::Select(select) => select.arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum(),
             Self::Act(act) => size_of_val(act.ids.as_slice()),
+            Self::Control(_) => 0,
         };
         size_of::<Self>() + contents
     }

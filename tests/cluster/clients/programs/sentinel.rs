@@ -58,6 +58,21 @@ fn ioredis_leaves_a_primary_that_is_cut_off() {
     assert_leaves_cut_off_primary(JAVASCRIPT, "ioredis");
 }
 
+#[test]
+#[ignore = "slow: make test-long"]
+fn node_redis_leaves_a_frozen_primary() {
+    let Some(program) = Program::find(JAVASCRIPT) else { return };
+    let mesh = start(plan(3, 2));
+    let primary = agreed_primary(&mesh, &[0, 1, 2]);
+    let sentinel = &mesh.nodes[mesh.others(primary)[0]].client;
+    let mut writer =
+        program.start(&["mymaster", "2", "node-redis"], &[("SENTINELS", sentinel), ("PASSWORD", "")], mesh.folder());
+    await_more_writes(&mut writer);
+    mesh.pause(primary);
+    await_more_writes(&mut writer);
+    assert_stored(&mesh, mesh.others(primary)[0], "", &writer.output());
+}
+
 fn assert_leaves_cut_off_primary(file: &str, library: &str) {
     let Some(program) = Program::find(file) else { return };
     let mesh = start(Plan::of(3, 2).with_faults(1));

@@ -88,6 +88,42 @@ fn counters_and_clients_are_those_of_all_nodes_and_are_reset_together() {
 }
 
 #[test]
+fn counters_keep_what_a_failed_node_has_counted_and_the_client_limit_is_that_of_the_fullest_node() {
+    let mut mesh = start(plan(3, 2).with("KEYVAL__CLIENT__MAX_CLIENTS", "20"));
+    mesh.until_settled(0, PATIENCE);
+    let asking = &mut connect(&mesh.nodes[0].client, 0);
+    let crowd: Vec<Client> = (0..20).map(|_| connect(&mesh.nodes[1].client, 0)).collect();
+    until("the mesh is reported as full", PATIENCE, || {
+        let [clients, limit] = ["connected_clients", "maxclients"].map(|name| field(asking, "INFO clients", name));
+        clients == limit && clients > 20
+    });
+    drop(crowd);
+
+    let echo = |mesh: &Mesh, count: usize| {
+        let client = &mut connect(&mesh.nodes[2].client, 0);
+        (0..count).for_each(|_| expect(client, &[("ECHO a", "a")]));
+    };
+    let mut totals = Vec::new();
+    let mut await_echoes = |asking: &mut Client, count: u64| {
+        until("the calls are counted", PATIENCE, || field(asking, "INFO commandstats", "cmdstat_echo:calls") == count);
+        totals.push(field(asking, "INFO stats", "total_commands_processed"));
+    };
+    echo(&mesh, 500);
+    await_echoes(asking, 500);
+    let is_gone = |asking: &mut Client| field(asking, "INFO all", "connected_clients") == 1;
+    let _witness = connect(&mesh.nodes[2].client, 0);
+    until("the node's client is counted", PATIENCE, || !is_gone(asking));
+    mesh.kill(2);
+    until("the node no longer counts as up", PATIENCE, || is_gone(asking));
+    await_echoes(asking, 500);
+    mesh.restart(2);
+    mesh.until_well(0, 3, PATIENCE);
+    echo(&mesh, 7);
+    await_echoes(asking, 507);
+    assert!(totals.is_sorted(), "{totals:?}");
+}
+
+#[test]
 fn expired_fields_are_counted_whether_or_not_a_command_finds_them() {
     let mesh = start(plan(2, 2));
     let client = &mut connect(&mesh.nodes[1].client, 0);

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The ranges of an item are in ascending order, except in a fetch. The values of a snapshot are in
-//! RESP2. Fetches and checked commands need feature level 11.
+//! RESP2 for `MGET` and its like. Any other read has a result there, and a head of 0.7.0 declines it.
 
 use std::time::Duration;
 
@@ -361,7 +361,7 @@ impl Verdict {
 }
 
 /// Appends the result of a prepared command: `OK`, a count, or any reply in CBOR.
-pub(super) fn put_result(reply: &Reply, output: &mut BytesMut) {
+pub fn put_result(reply: &Reply, output: &mut BytesMut) {
     match reply {
         Reply::Simple(text) if text == "OK" => output.put_u8(0),
         Reply::Integer(count @ 0..) => {

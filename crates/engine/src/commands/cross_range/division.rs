@@ -36,7 +36,7 @@ pub struct Division {
     parts: SmallVec<[Range<usize>; 8]>,
     /// The result of each piece, in the order of the commands.
     results: Vec<Reply>,
-    /// Whether the results are read from a snapshot, which has a command for each key.
+    /// Whether the results are read from a snapshot, which has a command for each piece.
     is_snapshot: bool,
     /// Whether `results` are known beforehand, and the heads must get the same.
     is_checked: bool,
@@ -72,8 +72,7 @@ struct Piece {
 }
 
 impl Division {
-    /// Divides requests for the coordinator. A snapshot takes only commands that have a piece for each key.
-    /// Of a `DEL` it finds out how many keys exist.
+    /// Divides requests for the coordinator. Of a `DEL`, a snapshot finds out how many keys exist.
     ///
     /// None if a request needs steps, or has a key that is moving or whose range has no shard.
     pub fn new<'r, 'l>(
@@ -146,7 +145,7 @@ impl Division {
         let call = Call::new(arguments).filter(|call| stays_with_its_keys(*call, database))?;
         let join = if let Route::Split(join) = call.command.work.route { Some(join) } else { None };
         let width = if join.is_some() { call.command.keys.step as usize } else { arguments.len() - 1 };
-        if !(arguments.len() - 1).is_multiple_of(width) || self.is_snapshot && join.is_none() {
+        if !(arguments.len() - 1).is_multiple_of(width) {
             return None;
         }
         let first = self.pieces.len();
@@ -239,8 +238,9 @@ impl Division {
             if index > part.start && self.is_merged(&self.pieces[index - 1], &piece) {
                 continue;
             }
+            let is_value = self.is_snapshot && self.commands[piece.command as usize].join.is_some();
             self.results[piece.result as usize] =
-                if self.is_snapshot { read_value(&mut input, encoded)? } else { read_result(&mut input)? };
+                if is_value { read_value(&mut input, encoded)? } else { read_result(&mut input)? };
         }
         input.is_empty().then_some(())
     }
@@ -250,7 +250,12 @@ impl Division {
         self.results.contains(&Reply::Integer(1))
     }
 
-    /// Adds the keys that a snapshot has found, and those that it has missed.
+    /// Whether every command has a piece for each key.
+    pub fn is_by_key(&self) -> bool {
+        self.commands.iter().all(|command| command.join.is_some())
+    }
+
+    /// Adds the keys that a snapshot [by key](Self::is_by_key) has found, and those that it has missed.
     pub fn count_lookups(&self, lookups: &mut Lookups) {
         self.results.iter().for_each(|result| lookups.add(!matches!(result, Reply::Null | Reply::Integer(0))));
     }

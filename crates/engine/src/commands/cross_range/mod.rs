@@ -72,7 +72,7 @@ pub use parts::with_keys;
 pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, RangeStep, StepResult};
 pub use ranges::{Ranges, Results, Work};
-pub use reach::{Confinement, Footprint, any_range, exec_request, may_escape, watched_ranges, widen};
+pub use reach::{Confinement, Footprint, any_range, exec_request, is_plain, may_escape, watched_ranges, widen};
 pub use staging::Garbage;
 pub use trial::Trial;
 

@@ -20,7 +20,7 @@ use crate::commands::groups::Locator;
 use crate::commands::scripting::ScriptKind;
 use crate::commands::signal::error_text;
 use crate::commands::transaction::{self, WatchToken};
-use crate::commands::{Args, Call, CommandError, DataCommand, Txn, arg_list, sort};
+use crate::commands::{Args, Call, CommandError, DataCommand, Flags, Txn, arg_list, sort};
 
 /// The valid databases among the arguments of `MOVE` or `COPY`.
 pub(super) fn named(call: Call<'_>) -> impl Iterator<Item = Database> {
@@ -158,6 +158,22 @@ pub fn widen(request: &RangeRequest, database: Database) -> RangeRequest {
     }
 }
 
+/// Whether a request is a [plain](Call::is_plain) command with keys, and so may be part of a series.
+pub fn is_plain(request: &RangeRequest) -> bool {
+    let is_whole_command = request.operation == RangeOperation::Command && request.groups == 0;
+    is_whole_command
+        && Call::new(Args(&arg_list(&request.words))).is_some_and(|call| call.is_plain() && call.first_key().is_some())
+}
+
+impl Call<'_> {
+    /// Whether this command on keys is neither a script nor a blocking one, and publishes nothing.
+    #[inline]
+    pub fn is_plain(self) -> bool {
+        let command = self.command;
+        command.is_keyed() && !command.work.is_compound && !command.flags.has(Flags::PUBSUB) && !self.may_block()
+    }
+}
+
 /// Whether a request for one range is a script, or an `EXEC` with one.
 #[inline]
 pub fn may_escape(words: &[Bytes]) -> bool {
@@ -183,8 +199,8 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// The footprint of a request for the coordinator. A reader and a writer share no hashes.
-    pub fn of(request: &RangeRequest) -> Self {
+    /// The footprint of a request for the coordinator. A group that only reads shares no hashes with one that writes.
+    pub fn of(request: &RangeRequest, group_writes: bool) -> Self {
         let args = arg_list(&request.words);
         let queued = transaction::queued_commands(Args(&args));
         let single = queued.is_none().then_some(Args(&args));
@@ -192,7 +208,7 @@ impl Footprint {
             let is_keyless_script = call.command.work.is_compound && call.first_key().is_none();
             call.keys().chain(is_keyless_script.then(|| call.args.0[1]))
         });
-        let seed = u64::from(request.to.id().0) << 1 | u64::from(request.write);
+        let seed = u64::from(request.to.id().0) << 1 | u64::from(group_writes);
         Self {
             keys: keys.take(MAX_FOOTPRINT_KEYS).map(|key| XxHash3_64::oneshot_with_seed(seed, key)).collect(),
             has_watches: transaction::split_exec(Args(&args))

@@ -7,9 +7,10 @@ use bytes::{Bytes, BytesMut};
 use keyval_dictionary::Dictionary;
 use keyval_engine::commands::{ArgList, Call, DataCommand};
 use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_resp::borrow_arguments;
-use keyval_types::{Instant, RangeId, ShardId};
+use keyval_types::{Address, Instant, RangeId, ShardId};
 
 use keyval_replication::exactly_once::WriteId;
 use keyval_resp::Protocol;
@@ -29,7 +30,7 @@ pub struct ClientOptions {
     pub replica_reads: bool,
 }
 
-/// One connection's commands for one shard, as the client sent them. They run in this order.
+/// One connection's commands for one shard, or for the coordinator, as the client sent them. They run in this order.
 #[derive(Clone, Debug)]
 pub struct RawCommands {
     /// Identifies the connection, as in [`Input::Submit`](crate::router::Input::Submit).
@@ -42,6 +43,8 @@ pub struct RawCommands {
     pub dictionary: Arc<Dictionary>,
     /// The shard of all commands in that dictionary.
     pub shard: ShardId,
+    /// Whether the commands are for several shards instead, so that the coordinator runs them.
+    pub is_series: bool,
     /// When the commands were submitted, or ran directly.
     pub since: Instant,
     /// Whether these are writes that have run on the session's own worker, with an unknown outcome.
@@ -50,6 +53,8 @@ pub struct RawCommands {
     pub first_id: Option<WriteId>,
     /// The commands, in the client's order.
     pub commands: Vec<RawCommand>,
+    /// Whether the commands in doubt are being recalled.
+    pub(super) is_recalling: bool,
     pub(super) bytes: BytesMut,
     pub(super) writes: bool,
     /// Keeps the replicas from forgetting the commands in doubt that the router has numbered.
@@ -90,6 +95,8 @@ pub enum RawReply {
     Encoded(Bytes),
     /// An error, a long reply, or the reply to a request.
     Value(Response),
+    /// The command has run directly, and its session has the reply.
+    Kept,
 }
 
 impl RawCommands {
@@ -101,10 +108,12 @@ impl RawCommands {
             client,
             dictionary,
             shard,
+            is_series: false,
             since,
             were_direct: false,
             first_id: None,
             commands: Vec::new(),
+            is_recalling: false,
             bytes: BytesMut::new(),
             writes: false,
             hold: None,
@@ -114,6 +123,7 @@ impl RawCommands {
     /// Empties the list, so that its buffers can be used for other commands.
     #[inline]
     pub fn clear(&mut self) {
+        self.is_series = false;
         self.were_direct = false;
         self.first_id = None;
         self.commands.clear();
@@ -166,6 +176,28 @@ impl RawCommands {
             is_retried: false,
             span: start..self.bytes.len(),
         });
+    }
+
+    /// Adds the commands of another list.
+    pub fn append(&mut self, other: &Self) {
+        let offset = self.bytes.len();
+        let shifted = |it: &RawCommand| RawCommand { span: it.span.start + offset..it.span.end + offset, ..it.clone() };
+        self.commands.extend(other.commands.iter().map(shifted));
+        self.bytes.extend_from_slice(&other.bytes);
+        self.writes |= other.writes;
+    }
+
+    /// The commands as requests for the coordinator. Their arguments share one buffer.
+    pub(crate) fn to_series(&self) -> Vec<RangeRequest> {
+        let bytes = Bytes::copy_from_slice(&self.bytes);
+        let mut arguments = ArgList::new();
+        let request = |command: &RawCommand| {
+            arguments.clear();
+            borrow_arguments(&bytes[command.span.clone()], usize::MAX, &mut arguments).expect("it was parsed before");
+            let words = arguments.iter().map(|argument| bytes.slice_ref(argument)).collect();
+            RangeRequest::command(Address::Coordinator(self.client.database), words, command.writes)
+        };
+        self.commands.iter().map(request).collect()
     }
 
     /// Removes the last command if its position is beyond `place`.
@@ -227,11 +259,11 @@ impl RawCommand {
             && match &self.reply {
                 Some(RawReply::Value(response)) => matches!(response, Response::Reply(Reply::Null | Reply::NullArray)),
                 Some(RawReply::Encoded(bytes)) => matches!(&bytes[..], b"_\r\n" | b"$-1\r\n" | b"*-1\r\n"),
-                None => false,
+                Some(RawReply::Kept) | None => false,
             }
     }
 
-    pub(super) fn answer(&mut self, response: impl Into<Response>) {
+    pub(crate) fn answer(&mut self, response: impl Into<Response>) {
         self.reply = Some(RawReply::Value(response.into()));
     }
 }

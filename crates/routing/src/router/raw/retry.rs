@@ -4,7 +4,12 @@
 //! relied on the order of their whole shard. So consecutive commands are all addressed to the range
 //! of the first, with leave to use the other ranges. The range of a request also tells its head the
 //! database and whose memory limit applies. A command for which those differ therefore begins a new
-//! series of requests, which starts when the one before it is answered.
+//! batch of requests, which starts when the one before it is answered.
+//!
+//! A head answers a read of clean keys at once, also behind a write that is not replicated yet. If that
+//! write is lost, the reply is *provisional*: the write may run again, and so after the read. The router
+//! then first *recalls* the writes in doubt, which runs none. The replies behind the first that has not
+//! survived are dropped, and those commands run again too.
 //!
 //! If the shard has split meanwhile, each part has the whole reply log (guard S9 in
 //! docs/internals/protocol.md). A command that has not run, and whose keys are elsewhere, is diverted.
@@ -39,7 +44,9 @@ impl Retried {
         let command = &mut self.list.commands[self.indexes[request as usize]];
         assert!(command.reply.is_none(), "a raw command is answered once");
         command.is_retried = true;
-        command.answer(response);
+        if !(self.list.is_recalling && response.is_for_waiting()) {
+            command.answer(response);
+        }
     }
 }
 
@@ -51,11 +58,7 @@ impl Router {
             return false;
         }
         for mut list in std::mem::take(&mut self.raw.to_retry) {
-            if list.commands.iter().any(RawCommand::has_failed) {
-                list.refuse_unanswered();
-            }
-            list.withdraw_pops();
-            let (indexes, requests) = list.next_requests();
+            let (indexes, requests) = list.next_requests(now < list.since + self.config.park);
             if requests.is_empty() {
                 list.hold.take().into_iter().for_each(|hold| self.numbers.release(hold));
                 effects.push(Effect::Raw(RawEffect::Answered(list)));
@@ -98,8 +101,31 @@ impl RawCommands {
         }
     }
 
-    /// The next series of requests, and the index of each one's command.
-    fn next_requests(&self) -> (Vec<usize>, Vec<RangeRequest>) {
+    /// The next requests, and the index of each one's command.
+    fn next_requests(&mut self, is_in_time: bool) -> (Vec<usize>, Vec<RangeRequest>) {
+        let last_answered = self.commands.iter().rposition(|command| command.reply.is_some()).unwrap_or(0);
+        let is_in_doubt = |command: &RawCommand| command.reply.is_none() && command.number.is_some();
+        let doubted = self.commands[..last_answered].iter().position(is_in_doubt);
+        let has_recalled = std::mem::take(&mut self.is_recalling);
+        match doubted.filter(|_| self.client.forwards && !planted::is(Bug::ReadBeforeResend)) {
+            Some(_) if !has_recalled => {
+                self.is_recalling = true;
+                let recalled = self.commands[..last_answered].iter().enumerate().filter(|(_, it)| is_in_doubt(it));
+                return recalled.map(|(index, command)| (index, self.request(command, None))).unzip();
+            }
+            Some(first) if is_in_time => self.commands[first..].iter_mut().for_each(|command| command.reply = None),
+            Some(_) => self.give_up(&errors::uncertain()),
+            None => {}
+        }
+        if self.commands.iter().any(RawCommand::has_failed) {
+            self.refuse_unanswered();
+        }
+        self.withdraw_pops();
+        self.requests_in_order()
+    }
+
+    /// The requests for the first unanswered commands whose order one queue can keep.
+    fn requests_in_order(&self) -> (Vec<usize>, Vec<RangeRequest>) {
         let mut unanswered = self.commands.iter().enumerate().filter(|(_, command)| command.reply.is_none()).peekable();
         let Some(first) = unanswered.peek().map(|(_, command)| command.range) else { return Default::default() };
         // The cluster port promises no order across ranges.
@@ -107,8 +133,8 @@ impl RawCommands {
         let home = spans_shard.then_some(first);
         let is_sharded = |range: RangeId| usize::from(range.0) < self.dictionary.sharded_ranges();
         let is_alike = |range: RangeId| home.is_none_or(|home| home == range || is_sharded(home) && is_sharded(range));
-        let series = unanswered.take_while(|(_, command)| is_alike(command.range));
-        series.map(|(index, command)| (index, self.request(command, home))).unzip()
+        let alike = unanswered.take_while(|(_, command)| is_alike(command.range));
+        alike.map(|(index, command)| (index, self.request(command, home))).unzip()
     }
 
     /// The request that repeats a command. With a `home`, it goes there and may use the whole shard.
@@ -124,7 +150,12 @@ impl RawCommands {
         let spans_shard = home.is_some() && (range != command.range || self.may_leave_range(command, Args(&arguments)));
         let id = command.number.filter(|_| !planted::is(Bug::Resent)).map(|number| {
             let first = self.first_id.expect("a command in doubt was sent with an id");
-            WriteId { number, attempt: Attempt::InDoubt(dictionary.chain(range).generation), ..first }
+            let generation = dictionary.chain(range).generation;
+            WriteId {
+                number,
+                attempt: if self.is_recalling { Attempt::Recall } else { Attempt::InDoubt(generation) },
+                ..first
+            }
         });
         RangeRequest { id, spans_shard, ..RangeRequest::command(range, words.into(), command.writes) }
     }

@@ -68,6 +68,7 @@ fn messages<'a>(effects: &'a [Effect]) -> Vec<&'a CommandBatch> {
 /// The session of each returned list, and the first words of its replies.
 fn returned(effects: &[Effect]) -> Vec<String> {
     let word = |reply: &Option<RawReply>| match reply.as_ref().unwrap() {
+        RawReply::Kept => "kept".into(),
         RawReply::Encoded(bytes) => String::from_utf8_lossy(&bytes[1..bytes.len() - 2]).into_owned(),
         RawReply::Value(response) => text(response).split(' ').next().unwrap().to_owned(),
     };

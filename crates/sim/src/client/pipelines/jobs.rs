@@ -1,5 +1,4 @@
-//! Rounds that test the order within a pipeline: a producer of jobs with a consumer that polls, and two clients that read each
-//! other's writes.
+//! A round that tests the order within a pipeline: a producer of jobs, with a consumer that polls.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::{Exchange, ORDERINGS, Pipeline, Round, Route, TAGS, classify, has_code, is_success, key_name, untag_key};
 use crate::checker::CallOutcome;
-use crate::checker::ordering::{Fate, Level, OrderedWrite, check_crossed_reads, check_order};
+use crate::checker::ordering::{Fate, Level, OrderedWrite, check_order};
 use crate::clock::Time;
 use crate::network::between;
 use crate::world::RequestOutcome;
@@ -171,54 +170,6 @@ impl Round for Jobs {
 
     fn judge(&self) -> Result<(), String> {
         check_order(&self.writes, self.ordering, self.may_reject)
-    }
-}
-
-/// Two strict clients on different nodes each write a key, and read the other's in the same pipeline.
-#[derive(Debug)]
-pub(crate) struct CrossedReads {
-    keys: [String; 2],
-    /// The fate of each client's write, and whether its read missed.
-    results: [(Fate, bool); 2],
-}
-
-impl CrossedReads {
-    pub fn draw(round: u64, random: &mut ChaCha8Rng) -> Self {
-        let keys = [0, 1].map(|number| key_name(random.gen_range(0..TAGS), round, number));
-        Self { keys, results: [(Fate::Unknown, false); 2] }
-    }
-}
-
-impl Round for CrossedReads {
-    fn name(&self) -> &'static str {
-        "pipeline_crossed_reads"
-    }
-
-    fn keys(&self) -> Vec<String> {
-        self.keys.to_vec()
-    }
-
-    fn untag(&mut self, random: &mut ChaCha8Rng) {
-        for key in &mut self.keys {
-            untag_key(key, random);
-        }
-    }
-
-    fn start(&mut self, _: &mut ChaCha8Rng) -> Vec<Pipeline> {
-        let pipeline = |client: usize, route| {
-            let commands = vec![format!("SET {} 1", self.keys[client]), format!("EXISTS {}", self.keys[1 - client])];
-            Pipeline::new(client, commands, route)
-        };
-        vec![pipeline(0, Route::Home(Ordering::Strict)), pipeline(1, Route::Elsewhere(Ordering::Strict))]
-    }
-
-    fn receive(&mut self, exchange: &Exchange, _: &mut ChaCha8Rng) -> Vec<Pipeline> {
-        self.results[exchange.client] = (fate_of(&exchange.outcomes[0]), exists(&exchange.outcomes[1]) == Some(false));
-        Vec::new()
-    }
-
-    fn judge(&self) -> Result<(), String> {
-        check_crossed_reads(self.results).map_err(|why| format!("{why}: {:?}", self.keys))
     }
 }
 

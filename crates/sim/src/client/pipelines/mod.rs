@@ -1,11 +1,12 @@
 //! Workloads that test the way from a client's connection to the heads: that each command runs once (`owned`), and that the commands of
-//! a pipeline keep their order (`jobs`).
+//! a pipeline keep their order (`jobs` and `shared`).
 //!
 //! Each is a short [`Round`] on fresh keys, which is judged when its last pipeline has ended. So a history stays short, and a loss of
 //! data spoils only the rounds that are running.
 
 mod jobs;
 mod owned;
+mod shared;
 
 use std::fmt;
 use std::time::Duration;
@@ -15,8 +16,9 @@ use keyval_pipeline::Ordering;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-pub(crate) use jobs::{CrossedReads, Jobs};
+pub(crate) use jobs::Jobs;
 pub(crate) use owned::OwnedKeys;
+pub(crate) use shared::SharedKeys;
 
 use super::outcome_of;
 use crate::checker::CallOutcome;

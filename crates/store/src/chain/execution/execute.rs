@@ -340,8 +340,9 @@ impl Executor {
             )?;
             return Ok(false);
         }
+        let follows_write = || invocation.request.is_some_and(|pending| pending.follows_write);
         let is_clean = replication.is_clean()
-            || !publishes && (handled != Handled::Done || !has_dirty_key(replication, invocation));
+            || !publishes && !follows_write() && (handled != Handled::Done || !has_dirty_key(replication, invocation));
         if handled == Handled::Relocated || admission.may_reply && is_clean {
             return Ok(true);
         }

@@ -45,6 +45,9 @@ pub(crate) struct PendingRequest {
     /// The node whose router sent the request.
     pub from: NodeId,
     pub request: RangeRequest,
+    /// Whether a write of its session precedes it in its message. Its reply then waits for that, because
+    /// both must run again if the write is lost.
+    pub follows_write: bool,
     pub(super) kind: RequestKind,
     /// A head sets it on arrival.
     pub(super) number: RequestNumber,
@@ -62,7 +65,17 @@ impl PendingRequest {
     pub fn new(reply_to: ReplyTo, from: NodeId, mut request: RangeRequest) -> Self {
         let kind = RequestKind::decode(&request);
         request.id = request.id.filter(|_| kind.may_be_numbered());
-        Self { reply_to, from, request, kind, number: 0, conflict: None, is_cascaded: false, needs_all_ranges: false }
+        Self {
+            reply_to,
+            from,
+            request,
+            follows_write: false,
+            kind,
+            number: 0,
+            conflict: None,
+            is_cascaded: false,
+            needs_all_ranges: false,
+        }
     }
 
     pub(super) fn session(&self) -> Session {

@@ -63,6 +63,7 @@ pub fn count_unclaimed(worker: &Worker, list: &RawCommands) {
 #[inline]
 fn summary(command: &RawCommand) -> Summary {
     match command.reply.as_ref().expect("the list is answered") {
+        RawReply::Kept => unreachable!("a direct command is counted when it runs"),
         RawReply::Encoded(bytes) => Summary::encoded(bytes.len()),
         RawReply::Value(Response::Reply(reply)) => Summary::of(reply),
         RawReply::Value(rejected) => Summary::of(&rejected.clone().into_reply()),

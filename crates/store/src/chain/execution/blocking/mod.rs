@@ -87,7 +87,9 @@ impl Executor {
             self.execute_with(replication, invocation, reply, ctx, |executor, replication, reply, ctx| {
                 let response;
                 (response, update) = match step {
-                    BlockingStep::Attempt(number) => executor.attempt(replication, invocation, (caller, number), command, ctx)?,
+                    BlockingStep::Attempt(number) => {
+                        executor.attempt(replication, invocation, (caller, number), command, ctx)?
+                    }
                     BlockingStep::Join => executor.join(invocation, (caller, None), command, ctx),
                     BlockingStep::JoinFor(first) => executor.join(invocation, (caller, Some(first)), command, ctx),
                     BlockingStep::Recall(number) => {
@@ -154,7 +156,12 @@ impl Executor {
     }
 
     /// None once the mesh has no node of 0.7.0.
-    fn receipts(&self, replication: &Replication, (caller, attempt): (Caller, u64), ctx: &Context) -> Option<Receipts<'_>> {
+    fn receipts(
+        &self,
+        replication: &Replication,
+        (caller, attempt): (Caller, u64),
+        ctx: &Context,
+    ) -> Option<Receipts<'_>> {
         let keyspace = &self.ranges[caller.range].keyspace;
         let receipts = Receipts { keyspace, sequence: replication.log().next_sequence(), caller, attempt };
         (ctx.shared.env.mesh.feature_level() < FeatureLevel::NUMBERED_POPS).then_some(receipts)

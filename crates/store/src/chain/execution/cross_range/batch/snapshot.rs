@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::cross_range::Copies;
-use keyval_engine::commands::cross_range::batch::{ReadOptions, Share, Snapshot, Verdict, fetched_keys};
+use keyval_engine::commands::cross_range::batch::{ReadOptions, Share, Snapshot, Verdict, fetched_keys, put_result};
 use keyval_engine::commands::{ArgList, Args, Call, CallContext, ReplyWriter, Route, Txn};
 use keyval_faults::planted::{self, Bug};
 
@@ -48,8 +48,8 @@ impl BatchRun<'_> {
             while !commands.is_empty() {
                 commands.read(&mut arguments).ok_or(Verdict::Declined)?;
                 let call =
-                    Call::new(Args(&arguments)).filter(|call| reads_one_key(*call) && output.len() < MAX_REPLY_BYTES);
-                age = age.min(self.read_key(range, call.ok_or(Verdict::Declined)?, options, output, ctx)?);
+                    Call::new(Args(&arguments)).filter(|call| is_plain_read(*call) && output.len() < MAX_REPLY_BYTES);
+                age = age.min(self.read_keys(range, call.ok_or(Verdict::Declined)?, options, output, ctx)?);
             }
         }
         if !options.is_first {
@@ -61,8 +61,8 @@ impl BatchRun<'_> {
         Ok(())
     }
 
-    /// Appends the value of one key to `output`, and returns its age.
-    fn read_key(
+    /// Appends the reply of one command to `output`, and returns the age of its keys.
+    fn read_keys(
         &mut self,
         range: RangeId,
         call: Call<'_>,
@@ -70,23 +70,37 @@ impl BatchRun<'_> {
         output: &mut BytesMut,
         ctx: &mut Context,
     ) -> Result<Duration, Verdict> {
-        let key = call.args[1];
         let context = CallContext { is_no_touch, ..ctx.call_context(range) };
         let log = ctx.shared.change_log();
         log.enter_range(range);
-        let mut reply = ReplyWriter::encoding_elements(output, Protocol::Resp2);
-        Txn::begin(&mut self.executor.ranges[range].keyspace, log, context).execute(call, &mut reply);
-        let is_encoded = reply.take_value().is_none();
+        let mut txn = Txn::begin(&mut self.executor.ranges[range].keyspace, log, context);
+        let is_encoded = if matches!(call.command.work.route, Route::Split(_)) {
+            let mut reply = ReplyWriter::encoding_elements(output, Protocol::Resp2);
+            txn.execute(call, &mut reply);
+            reply.take_value().is_none()
+        } else {
+            let reply = txn.run(call);
+            let fits = output.len() + reply.bulk_bytes() < MAX_REPLY_BYTES;
+            if fits {
+                put_result(&reply, output);
+            }
+            fits
+        };
         let data = &self.executor.ranges[range];
-        let is_dirty = !self.replication.is_clean() && self.replication.log().is_dirty(key);
-        self.saw_dirty |= is_dirty && waits;
-        let is_prepared = self.executor.locks.intents.has_locked(range, key) && !planted::is(Bug::IntentIgnored);
-        let is_changing = is_dirty && !waits || is_prepared;
-        let age = if is_changing { Duration::ZERO } else { data.age(self.replication, key, ctx) };
+        let mut age = Duration::MAX;
+        for key in call.keys() {
+            let is_dirty = !self.replication.is_clean() && self.replication.log().is_dirty(key);
+            self.saw_dirty |= is_dirty && waits;
+            let is_prepared = self.executor.locks.intents.has_locked(range, key) && !planted::is(Bug::IntentIgnored);
+            let is_changing = is_dirty && !waits || is_prepared;
+            age = age.min(if is_changing { Duration::ZERO } else { data.age(self.replication, key, ctx) });
+        }
         // The deletion of an expired key is a write (guard G9). The key then has no age, so the read is tried again.
         let is_kept = match ctx.shared.change_log().is_empty() {
             true => is_first && self.executor.announcements.has_room(ctx),
-            false => !self.executor.is_locked(range, key) && self.replication.accepts_writes(ctx),
+            false => {
+                !call.keys().any(|key| self.executor.is_locked(range, key)) && self.replication.accepts_writes(ctx)
+            }
         };
         let log = ctx.shared.change_log();
         if !is_kept {
@@ -98,6 +112,8 @@ impl BatchRun<'_> {
     }
 }
 
-fn reads_one_key(call: Call<'_>) -> bool {
-    matches!(call.command.work.route, Route::Split(_)) && !call.command.writes() && call.args.len() == 2
+fn is_plain_read(call: Call<'_>) -> bool {
+    let command = call.command;
+    let is_one_piece = !matches!(command.work.route, Route::Split(_)) || call.args.len() == 2;
+    call.is_plain() && !command.writes() && !command.reads_unnamed_keys() && is_one_piece
 }
