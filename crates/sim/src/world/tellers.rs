@@ -441,7 +441,9 @@ mod tests {
 
     #[test]
     fn transfers_across_ranges_without_watch_are_found_to_change_the_total() {
-        let world = run_spanning(&[Method::Unguarded]);
+        let mut world = World::of_three_nodes();
+        (0..4).for_each(|_| world.add_spanning_teller(&[Method::Unguarded]));
+        world.until(Duration::from_secs(300), |world| world.checkers.violation().is_some());
         assert_eq!(world.checkers.violation().map(|violation| violation.checker), Some("total"));
     }
 

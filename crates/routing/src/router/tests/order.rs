@@ -84,7 +84,8 @@ fn the_coordinator_refuses_the_transactions_behind_a_write_that_finds_no_head() 
             write,
         )
     };
-    let requests = vec![spanning("MSET a 1 b 2", true), spanning("MGET a b", false)];
+    // A plain read would join the group of the write, and share its error.
+    let requests = vec![spanning("MSET a 1 b 2", true), spanning("EVAL_RO return 0", false)];
     let mut effects = step(
         &mut coordinator,
         ms(0),
