@@ -175,7 +175,9 @@ impl World {
                 self.accept(host, process, Connection { id, commands, port, ordering, database });
             }
             Payload::InDatabase(database, command) => {
-                let (commands, port, ordering) = (vec![command], PortKind::Plain, Ordering::default());
+                let commands = vec![command];
+                let port = PortKind::Plain;
+                let ordering = Ordering::default();
                 self.accept(host, process, Connection { id, commands, port, ordering, database });
             }
             Payload::Pipeline(commands, ordering) => {
