@@ -84,8 +84,16 @@ fn assert_outwaits_stalls(file: &str) {
         stall(8);
         let sent = queue.sent;
         queue.work_until(sent + STALL_AFTER);
-        assert_eq!((0..sent).find(|job| !queue.done().contains(&job.to_string())), None);
+        // RQ's enqueue takes two round trips, so a job whose first one has timed out was never sent.
+        let timed_out = queue.producer.as_ref().unwrap().errors();
+        let is_lost = |job: &usize| {
+            !queue.done().contains(&job.to_string())
+                && !timed_out.iter().any(|it| it.starts_with(&format!("job {job}:")))
+        };
+        assert_eq!((0..sent).find(is_lost), None, "{timed_out:?}");
         assert_eq!((queue.restarts, complaints(&queue)), (0, before));
+
+        eprintln!("timed out: {timed_out:?}");
 
         stall(20);
         queue.work_until(JOBS - 2 * MAX_DISTURBED);
