@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::copying::backup::{fill, keyval, mesh, verify};
-use crate::mesh::{Mesh, binary, until};
+use crate::mesh::{Mesh, Plan, binary, until};
 use crate::placement::pinned::{ask, connect};
 use crate::support::background_threads::BackgroundThreads;
 
@@ -65,7 +65,10 @@ fn a_backup_of_grouped_keys_restores_into_a_mesh_with_another_group_or_none() {
 
 #[test]
 fn backups_and_exports_have_each_key_once_while_a_group_comes_and_goes() {
-    let (folder, mesh) = (tempfile::tempdir().expect("a folder"), mesh(2));
+    let folder = tempfile::tempdir().expect("a folder");
+    // With few ranges a move is short, so each backup meets several.
+    let mesh = Mesh::of(Plan::of(2, 2).with("KEYVAL__MESH__RANGES", "64"));
+    mesh.until_well(0, 2, PATIENCE);
     fill(&mesh, KEYS, 20);
     let expected = verify(&mesh);
     let (background, stop_signal) = BackgroundThreads::start();

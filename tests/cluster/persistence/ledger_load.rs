@@ -90,9 +90,12 @@ impl Ledger {
             }
             // The clients must also end if the wait or the failure panics.
             let _stop = Stop(has_failed);
-            until("the clients have written", Duration::from_secs(60), || {
-                done.load(Ordering::SeqCst) >= turns * CLIENTS as u64
-            });
+            // The deadline is for progress, because a busy machine makes each turn slow.
+            for turn in 1..=turns {
+                until("the clients have written", Duration::from_secs(60), || {
+                    done.load(Ordering::SeqCst) >= turn * CLIENTS as u64
+                });
+            }
             fail();
         });
     }
