@@ -29,6 +29,8 @@ struct Entry {
     /// The hash of the database number and the key.
     hash: u64,
     count: f64,
+    /// Whether the count is more than one sample that stands for several commands, which any key could have been.
+    is_confirmed: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -72,13 +74,14 @@ impl HotKeys {
         let set = &mut self.entries[first..first + ENTRIES_PER_SET];
         if let Some(entry) = set.iter_mut().find(|entry| entry.hash == hash && entry.count > 0.0) {
             entry.count += weight;
+            entry.is_confirmed = true;
             return;
         }
         let weakest = set.iter_mut().enumerate().min_by(|(_, one), (_, other)| one.count.total_cmp(&other.count));
         let (index, entry) = weakest.expect("a set has entries");
         entry.count -= weight;
         if entry.count < 0.0 {
-            *entry = Entry { hash, count: -entry.count };
+            *entry = Entry { hash, count: -entry.count, is_confirmed: weight == 1.0 };
             let name = &mut self.names[first + index];
             (name.database, name.length) = (database, key.len());
             name.bytes[..key.len()].copy_from_slice(key);
@@ -99,7 +102,8 @@ impl HotKeys {
     /// Each key with its database and its commands per second.
     pub fn rates(&self, now: Instant) -> impl Iterator<Item = (u8, &[u8], f64)> {
         let factor = self.factor(now);
-        let all = self.names.iter().zip(self.entries.iter().map(move |entry| entry.count * factor));
+        let confirmed = self.names.iter().zip(&self.entries).filter(|(_, entry)| entry.is_confirmed);
+        let all = confirmed.map(move |(name, entry)| (name, entry.count * factor));
         let notable = (MIN_SAMPLES * self.total / self.samples.max(1.0)).min(MIN_SHARE * self.total * factor);
         let used = all.filter(move |(_, count)| *count >= notable.max(MIN_COUNT));
         used.map(|(name, count)| (name.database, &name.bytes[..name.length], count / DECAY_SECONDS))
@@ -115,6 +119,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn one_sample_makes_no_key_hot_however_few_samples_there_are() {
+        let mut keys = HotKeys::default();
+        [&b"once"[..], b"twice", b"twice"].into_iter().for_each(|key| keys.add(0, key, 200));
+        assert_eq!(keys.rates(Instant(0)).map(|(_, key, _)| key).collect::<Vec<_>>(), [b"twice"]);
+    }
 
     #[test]
     fn a_hot_key_among_many_cold_ones_shows_its_rate_and_fades_when_it_is_no_longer_used() {
