@@ -21,6 +21,7 @@ const BULK: u8 = 3;
 const CBOR: u8 = 4;
 const TOO_LARGE: u8 = 5;
 const FLOOR: u8 = 6;
+const MESSAGES: u8 = 7;
 const IGNORED_BIT: u8 = 0x80;
 
 /// The most bytes of an entry, without those of a bulk string or of CBOR.
@@ -62,6 +63,8 @@ pub enum StoredReply<'a> {
     TooLarge,
     /// No reply, but an eviction floor: entries of the sender up to this number may be missing.
     Floor,
+    /// No reply, but the published messages of a write for one node, in CBOR. Needs feature level 14.
+    Messages(&'a [u8]),
 }
 
 impl<'a> ReplyEntry<'a> {
@@ -69,7 +72,9 @@ impl<'a> ReplyEntry<'a> {
     #[inline]
     pub fn max_encoded_len(&self) -> usize {
         match self.reply {
-            StoredReply::Bulk(bytes) | StoredReply::Cbor(bytes) => MAX_HEADER_BYTES + bytes.len(),
+            StoredReply::Bulk(bytes) | StoredReply::Cbor(bytes) | StoredReply::Messages(bytes) => {
+                MAX_HEADER_BYTES + bytes.len()
+            }
             _ => MAX_HEADER_BYTES,
         }
     }
@@ -93,6 +98,7 @@ impl<'a> ReplyEntry<'a> {
             StoredReply::Cbor(bytes) => (CBOR, Some(bytes.len() as u64), Some(bytes)),
             StoredReply::TooLarge => (TOO_LARGE, None, None),
             StoredReply::Floor => (FLOOR, None, None),
+            StoredReply::Messages(bytes) => (MESSAGES, Some(bytes.len() as u64), Some(bytes)),
         };
         free.put_u8(kind);
         if let Some(number) = number {
@@ -127,6 +133,7 @@ impl<'a> ReplyEntry<'a> {
             CBOR => StoredReply::Cbor(take_bytes(&mut rest)?),
             TOO_LARGE => StoredReply::TooLarge,
             FLOOR => StoredReply::Floor,
+            MESSAGES => StoredReply::Messages(take_bytes(&mut rest)?),
             _ => return None,
         };
         Some((Self { sequence, node, incarnation, source, number, low_water, reply }, text.len() - rest.len()))
@@ -190,10 +197,10 @@ mod tests {
             source in any::<u32>(),
             integer in any::<i64>(),
             bytes in vec(any::<u8>(), 0..200),
-            kind in 0..7_usize,
+            kind in 0..8_usize,
         ) {
-            use StoredReply::{Bulk, Cbor, Floor, Integer, Null, TooLarge};
-            let reply = [StoredReply::Ok, Null, Integer(integer), Bulk(&bytes), Cbor(&bytes), TooLarge, Floor][kind];
+            use StoredReply::{Bulk, Cbor, Floor, Integer, Messages, Null, TooLarge};
+            let reply = [StoredReply::Ok, Null, Integer(integer), Bulk(&bytes), Cbor(&bytes), TooLarge, Floor, Messages(&bytes)][kind];
             let (sequence, node, incarnation) = (Sequence(numbers[0]), NodeId(numbers[1]), Incarnation(numbers[2]));
             let (number, low_water) = (numbers[3].max(numbers[4]), numbers[3].min(numbers[4]));
             let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply };

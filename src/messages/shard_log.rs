@@ -1,4 +1,4 @@
-//! The requests and replies with which a continuous backup reads the shards' logs. They need feature level 10.
+//! The requests and replies with which a continuous backup reads the shards' logs, and a mirror takes its cuts. They need feature level 10.
 //!
 //! The backup sends `MESH LOG` to one node, which sends a [`LogRequest`] to the head of each shard.
 
@@ -17,6 +17,9 @@ pub enum LogRequest {
         /// Whether the head makes no write until the next mark, which must follow within milliseconds.
         holds: bool,
     },
+    /// Has the head refuse prepares until the end of the next cut, for a short time at most. The reply is whether it has no
+    /// intents left. Needs feature level 14.
+    Drain,
 }
 
 /// Which writes to a range a follower wants.
@@ -116,4 +119,24 @@ pub struct Cut {
     pub stamps: Vec<(RangeId, Stamp)>,
     /// The number of ranges in the mesh.
     pub range_count: usize,
+}
+
+/// What a mirror asks of a range at a cut, unless the range has had no further write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeysRequest {
+    /// The last write that the mirror has.
+    pub applied: Stamp,
+    /// The argument of `MESH FOLLOW range KEYS`.
+    pub request: Bytes,
+}
+
+/// The reply to `MESH LOG KEYS`, whose argument has a [`KeysRequest`] for each range in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeysAtCut {
+    /// The last write of each range, at an instant at which no transaction was prepared. Empty if there was no such instant.
+    pub stamps: Vec<Stamp>,
+    /// The replies to the requests. They are valid even without `stamps`.
+    pub responses: Vec<(RangeId, Bytes)>,
+    /// How long the cut has held up some writes.
+    pub duration_us: u64,
 }

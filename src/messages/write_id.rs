@@ -7,7 +7,13 @@ use bytes::Bytes;
 use keyval_types::{Generation, Incarnation, NodeId, Version};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// One sequence of numbers: that of a worker's router, or that of its sessions.
+use crate::pubsub::LogId;
+
+/// Marks the source of [`Sender::subscribers`].
+const SUBSCRIBERS: u32 = 1 << 31;
+
+/// One sequence of numbers, under which a reply log keeps what it owes to a node: the replies for a
+/// worker's router or its sessions, or the messages for its subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sender {
     /// The node of the clients.
@@ -27,6 +33,16 @@ impl Sender {
     /// The sessions of a worker, for the commands that bypass the router.
     pub fn sessions(node: NodeId, incarnation: Incarnation, worker: usize) -> Self {
         Self { node, incarnation, source: 2 * worker as u32 + 1 }
+    }
+
+    /// The subscribers of a node. Their numbers are the sequence numbers of a log.
+    pub fn subscribers((node, incarnation): (NodeId, Incarnation), log: LogId) -> Self {
+        Self { node, incarnation, source: SUBSCRIBERS | log.0 }
+    }
+
+    /// The log whose messages are kept under this sender, if it stands for subscribers.
+    pub fn subscribed_log(&self) -> Option<LogId> {
+        (self.source & SUBSCRIBERS != 0).then_some(LogId(self.source & !SUBSCRIBERS))
     }
 
     /// The worker whose router or sessions these are.

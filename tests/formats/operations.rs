@@ -12,7 +12,7 @@ use keyval_messages::node::usage::{
 };
 use keyval_messages::node::{LogEntry, MeshOrder, Proposal, ServiceRequest, ServiceResponse};
 use keyval_messages::ownership::Command;
-use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
+use keyval_messages::shard_log::{Cursor, Cut, KeysAtCut, KeysRequest, LogRequest, LogWrites, ShardPosition};
 use keyval_messages::status::Problem;
 use keyval_types::{Epoch, FeatureLevel, Incarnation, NodeId, RangeId, Sequence, ShardId, Stamp};
 
@@ -86,7 +86,12 @@ fn reports_logs_and_traces_keep_their_bytes() {
         .cbor(case("ServiceRequest::Origins", ServiceRequest::Origins))
         .cbor(case("ServiceResponse::Origins", ServiceResponse::Origins(vec![(NodeId(1), "10.0.0.1".into())])))
         .cbor(case("Dictionary/operations", dictionary))
-        .cbor(variants!(LogRequest: Read(vec![cursor]), Mark { holds: true }))
+        .cbor(variants!(LogRequest: Read(vec![cursor]), Mark { holds: true }, Drain))
+        .cbor(case("KeysRequest", KeysRequest { applied: POSITION, request: "r".into() }))
+        .cbor(case(
+            "KeysAtCut",
+            KeysAtCut { stamps: vec![POSITION], responses: vec![(range, "r".into())], duration_us: 3 },
+        ))
         .cbor(case("LogWrites", writes))
         .cbor(case(
             "ShardPosition",

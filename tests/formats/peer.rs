@@ -264,15 +264,32 @@ fn pubsub_messages_keep_their_bytes() {
         is_complete: false,
         interests: vec![Interest { topic, name: KEY, clients: 2 }],
     };
+    let log = keyval_messages::pubsub::LogId::new(keyval_types::ShardId::starting_at(keyval_types::RangeId(5)), 2);
+    let write = keyval_messages::pubsub::WritePosition { log, sequence: Sequence(9) };
     let announcements = variants!(Announcement:
         Published(Publication { is_sharded: true, channel: KEY, message: DATA }),
         Changed { keys: vec![KEY], writer: Some((keyval_types::NodeId(3), 17)) },
         Flushed,
         Command(DATA),
+        Written(write, vec![Publication { is_sharded: false, channel: KEY, message: DATA }]),
+        Forgotten(write),
+        Repeated((keyval_types::NodeId(3), Incarnation(2)), Box::new(Announcement::Forgotten(write))),
     );
+    let kept = [
+        case(
+            "BrokerMessage::Messages",
+            BrokerMessage::Messages { number: 4, wants_receipt: true, announcements: vec![] },
+        ),
+        case("BrokerMessage::Received", BrokerMessage::Received(4)),
+        case(
+            "BrokerMessage::Missed",
+            BrokerMessage::Missed { subscriptions: vec![(Topic::Pattern, KEY, 4)], writes: vec![write] },
+        ),
+    ];
     let cases = [
         wrap(variants!(Topic: Channel, Pattern, ShardChannel, Prefix, ReadKeys, Monitor), interests),
         wrap(announcements, |announcement| BrokerMessage::Announce(vec![announcement])),
+        kept.concat(),
     ];
     check_frames("pubsub.txt", wrap(cases.concat(), NodeMessage::Broker));
 }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_engine::commands::glob;
-use keyval_messages::node::BrokerMessage;
 use keyval_messages::pubsub::{Announcement, Publication, Topic};
 use keyval_types::NodeId;
 
@@ -14,9 +14,6 @@ use super::{Broker, ChangeMark, Effect, Listeners, Push, Scope, TRACKING};
 
 /// The limit on glob-matching steps for one name against many patterns, or many names against one. Beyond it nothing matches.
 const MAX_MATCH_STEPS: usize = 16 << 20;
-
-/// Messages and invalidations for the same peer are batched into frames of up to this size.
-const MAX_FRAME_BYTES: usize = 256 << 10;
 
 /// Matches glob patterns within a shared budget.
 struct Matcher {
@@ -36,39 +33,32 @@ impl Matcher {
 }
 
 impl Broker {
-    /// Sends a message to its subscribers on all nodes. Returns their number.
-    pub fn publish(&mut self, publication: Publication, effects: &mut Vec<Effect>) -> usize {
-        let (mut count, mut nodes) = (0, BTreeSet::<NodeId>::new());
-        let excluded = self.slot_events.excluded(&publication, Origin::ThisNode, self.me);
-        for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
-            count += listeners.count(Scope::Mesh);
-            nodes.extend(listeners.nodes.keys());
-            push_message(&publication, pattern, listeners, excluded, effects);
-        }
-        self.flushes.note_message(&nodes);
-        let message = || BrokerMessage::Announce(vec![Announcement::Published(publication.clone())]);
-        effects.extend(nodes.into_iter().map(|node| Effect::Respond(node, message())));
-        count
-    }
-
     /// Sends a message only to the subscribers on this node.
     pub fn publish_locally(&self, publication: &Publication, effects: &mut Vec<Effect>) {
         self.push_to_subscribers(publication, Origin::ThisNode, effects);
     }
 
-    fn push_to_subscribers(&self, publication: &Publication, origin: Origin, effects: &mut Vec<Effect>) {
-        let excluded = self.slot_events.excluded(publication, origin, self.me);
+    pub(super) fn push_to_subscribers(&self, publication: &Publication, origin: Origin, effects: &mut Vec<Effect>) {
         for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
-            push_message(publication, pattern, listeners, excluded, effects);
+            self.push_message((publication, origin), pattern, listeners, effects);
         }
     }
 
-    /// Like [`Self::deliver`], for what has arisen at another node.
-    pub(super) fn deliver_from_peer(&mut self, announcement: &Announcement, effects: &mut Vec<Effect>) {
-        match announcement {
-            Announcement::Published(publication) => self.push_to_subscribers(publication, Origin::Peer, effects),
-            _ => self.deliver(announcement, effects),
+    pub(super) fn push_message(
+        &self,
+        (publication, origin): (&Publication, Origin),
+        pattern: Option<&Bytes>,
+        listeners: &Listeners,
+        effects: &mut Vec<Effect>,
+    ) {
+        if listeners.clients.is_empty() {
+            return;
         }
+        let clients = match self.slot_events.excluded(publication, origin, self.me) {
+            Some(excluded) => Arc::new(&*listeners.clients - excluded),
+            None => Arc::clone(&listeners.clients),
+        };
+        effects.push(Effect::PushToAll(clients, Push::Message(publication.clone(), pattern.cloned())));
     }
 
     /// How many subscribers in the mesh a message would reach.
@@ -80,29 +70,6 @@ impl Broker {
     pub fn names_matching(&self, topic: Topic, scope: Scope, pattern: &[u8]) -> Vec<Bytes> {
         let mut matcher = Matcher::new();
         self.names(topic, scope).filter(|name| matcher.matches(pattern, name)).cloned().collect()
-    }
-
-    /// Sends the messages and invalidations of this node's replicated writes to the listening clients on all nodes.
-    pub fn announce(&mut self, announcements: &[Announcement], effects: &mut Vec<Effect>) {
-        let mut frames: BTreeMap<NodeId, (usize, Vec<Announcement>)> = BTreeMap::new();
-        for announcement in announcements {
-            self.deliver(announcement, effects);
-            let nodes = self.interested_nodes(announcement);
-            if matches!(announcement, Announcement::Published(_)) {
-                self.flushes.note_message(&nodes);
-            }
-            for node in nodes {
-                let (bytes, frame) = frames.entry(node).or_default();
-                *bytes += announcement.bytes();
-                if *bytes > MAX_FRAME_BYTES && !frame.is_empty() {
-                    effects.push(Effect::Respond(node, BrokerMessage::Announce(std::mem::take(frame))));
-                    *bytes = announcement.bytes();
-                }
-                frame.push(announcement.clone());
-            }
-        }
-        effects
-            .extend(frames.into_iter().map(|(node, (_, frame))| Effect::Respond(node, BrokerMessage::Announce(frame))));
     }
 
     /// Records the keys that a `CLIENT TRACKING` client is about to read. Other keys are invalidated if the table is full.
@@ -149,14 +116,21 @@ impl Broker {
     /// Makes all tracking clients of this node drop their caches.
     pub fn flush_caches(&mut self, effects: &mut Vec<Effect>) {
         self.read_keys.clear();
-        let clients: BTreeSet<u64> = self.trackers().flat_map(|listeners| &listeners.clients).copied().collect();
+        let clients: BTreeSet<u64> = self.trackers().flat_map(|listeners| &*listeners.clients).copied().collect();
         effects.extend(clients.into_iter().map(|client| Effect::Push(client, Push::Invalidate(None))));
     }
 
     /// Pushes a message, invalidation or `MONITOR` line to the clients of this node that listen for it.
-    pub(super) fn deliver(&mut self, announcement: &Announcement, effects: &mut Vec<Effect>) {
+    pub(super) fn deliver(&mut self, announcement: &Announcement, origin: Origin, effects: &mut Vec<Effect>) {
         match announcement {
-            Announcement::Published(publication) => self.publish_locally(publication, effects),
+            Announcement::Published(publication) => self.push_to_subscribers(publication, origin, effects),
+            Announcement::Written(write, messages) if self.reception.admit_write(*write) => {
+                messages.iter().for_each(|message| self.push_to_subscribers(message, origin, effects));
+            }
+            Announcement::Forgotten(write) if self.reception.admit_write(*write) => {
+                self.disconnect_subscribers(effects)
+            }
+            Announcement::Written(..) | Announcement::Forgotten(_) | Announcement::Repeated(..) => {}
             Announcement::Changed { keys, writer } => {
                 let spared = writer.filter(|(node, client)| *node == self.me && self.no_loop.contains(client));
                 let spared = spared.map(|(_, client)| client);
@@ -214,20 +188,18 @@ impl Broker {
         })
     }
 
-    fn interested_nodes(&self, announcement: &Announcement) -> BTreeSet<NodeId> {
+    /// The other nodes that need an invalidation or a `MONITOR` line.
+    pub(super) fn interested_nodes(&self, announcement: &Announcement) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
         let mut add = |listeners: &Listeners| nodes.extend(listeners.nodes.keys());
         match announcement {
-            Announcement::Published(publication) => {
-                self.subscribers(publication.is_sharded, &publication.channel)
-                    .for_each(|(_, listeners)| add(listeners));
-            }
             Announcement::Changed { keys, .. } => {
                 self.listeners[Topic::ReadKeys as usize].values().for_each(&mut add);
                 keys.iter().flat_map(|key| self.prefixes_of(key)).for_each(|(_, listeners)| add(listeners));
             }
             Announcement::Flushed => self.trackers().for_each(add),
             Announcement::Command(_) => self.mesh_monitors().into_iter().for_each(add),
+            _ => unreachable!("published messages are sent by their subscriptions"),
         }
         nodes
     }
@@ -237,7 +209,7 @@ impl Broker {
     }
 
     /// The subscribers of a channel, then those of each pattern that matches it.
-    fn subscribers<'a>(
+    pub(super) fn subscribers<'a>(
         &'a self,
         is_sharded: bool,
         channel: &'a [u8],
@@ -248,16 +220,4 @@ impl Broker {
         let matching = patterns.take_while(move |_| !is_sharded).filter(move |(it, _)| matcher.matches(it, channel));
         exact.into_iter().chain(matching.map(|(pattern, listeners)| (Some(pattern), listeners)))
     }
-}
-
-fn push_message(
-    publication: &Publication,
-    pattern: Option<&Bytes>,
-    listeners: &Listeners,
-    excluded: Option<&BTreeSet<u64>>,
-    effects: &mut Vec<Effect>,
-) {
-    let push = |client: &u64| Effect::Push(*client, Push::Message(publication.clone(), pattern.cloned()));
-    let clients = listeners.clients.iter().filter(|client| excluded.is_none_or(|all| !all.contains(*client)));
-    effects.extend(clients.map(push));
 }

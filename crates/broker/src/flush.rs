@@ -16,10 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyval_messages::node::{BrokerMessage, FlushStep};
-use keyval_messages::pubsub::Topic;
 use keyval_types::{Instant, NodeId};
 
-use super::{Broker, Effect};
+use super::{Broker, Effect, MESSAGES};
 
 /// A silent peer is asked again at most this often per patience. A source has no timer, so only a new request makes it notice that
 /// a subscriber's node has been silent for too long.
@@ -101,9 +100,9 @@ pub(super) struct Flushes {
 }
 
 impl Flushes {
-    /// Records that these peers are sent a published message.
-    pub fn note_message(&mut self, peers: &BTreeSet<NodeId>) {
-        self.unmarked.extend(peers);
+    /// Records that a peer is sent a published message.
+    pub fn note_message(&mut self, peer: NodeId) {
+        self.unmarked.insert(peer);
     }
 
     /// The connection that this node has dialled has ended, and with it the requests on it.
@@ -213,8 +212,7 @@ impl Broker {
     }
 
     fn has_subscribers(&self) -> bool {
-        let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
-        topics.iter().any(|topic| !self.listeners[*topic as usize].is_empty())
+        MESSAGES.iter().any(|topic| !self.listeners[*topic as usize].is_empty())
     }
 }
 

@@ -2,35 +2,41 @@
 //! invalidations and `MONITOR` lines) to them.
 //!
 //! Every node sends its *interests* (its clients' subscriptions) to every other, so an announcement travels straight from the node
-//! where it arises to those with listeners. It is delivered at most once. Nothing is stored or replicated.
+//! where it arises to those with listeners.
 //!
 //! - A subscription is confirmed once every reachable node knows it.
 //! - A node publishes once it knows the interests of every node that is up. Both waits are bounded by [`Mesh::patience`].
 //! - The messages of one node arrive in order. A session orders those of different nodes with a [`Flush`].
+//! - A message is sent again on a new connection (`backlog`), and that of a write also by the next head. The receiver drops
+//!   duplicates, and disconnects the subscribers that may have missed one (`reception`).
 //! - Whenever an invalidation may have been missed, all tracking clients flush their caches.
 //!
 //! Commands need the broker's results at once, so it has methods in place of one input type. Like the state machines, it does no I/O.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod backlog;
 mod delivery;
 mod flush;
 mod monitors;
 mod peers;
 mod read_keys;
 mod recent_changes;
+mod reception;
+mod sending;
 mod slot_events;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_engine::commands::glob;
 use keyval_messages::client::Reply;
 use keyval_messages::node::BrokerMessage;
 use keyval_messages::pubsub::{Interest, Publication, Topic};
-use keyval_types::{Instant, NodeId};
+use keyval_types::{Incarnation, Instant, NodeId};
 
 pub use flush::Flush;
 use flush::Flushes;
@@ -39,6 +45,8 @@ use peers::Peers;
 use read_keys::ReadKeys;
 pub use recent_changes::ChangeMark;
 use recent_changes::RecentChanges;
+use reception::Reception;
+use sending::Sending;
 use slot_events::SlotEvents;
 
 /// The limit on the length of a channel name or prefix that a client listens to.
@@ -80,6 +88,10 @@ pub enum Push {
 pub enum Effect {
     /// Queues a push for the client with this id.
     Push(u64, Push),
+    /// Queues a published message for each of these clients. They share one effect, because one write may publish very many messages.
+    PushToAll(Arc<BTreeSet<u64>>, Push),
+    /// Closes the connection of a subscriber that may have missed a message.
+    Disconnect(u64),
     /// Sends a message over the connection that this node has dialled.
     Request(NodeId, BrokerMessage),
     /// Sends a message over the connection on which the peer sent its subscriptions.
@@ -110,15 +122,19 @@ pub struct Stats {
     pub tracked_items: usize,
 }
 
-/// The subscribers of one channel, pattern or tracked prefix. There is always at least one.
+/// The subscribers of one channel, pattern or tracked prefix. There is always a client or a node.
 #[derive(Debug, Default)]
 struct Listeners {
-    clients: BTreeSet<u64>,
-    /// The other nodes that have subscribers, each with their number.
+    clients: Arc<BTreeSet<u64>>,
+    /// The other nodes that have subscribers, each with their number. That is zero while the node is disconnected.
     nodes: BTreeMap<NodeId, u32>,
 }
 
 impl Listeners {
+    fn is_empty(&self) -> bool {
+        self.clients.is_empty() && self.nodes.is_empty()
+    }
+
     fn count(&self, scope: Scope) -> usize {
         let remote = self.nodes.values().filter(|_| scope == Scope::Mesh);
         self.clients.len() + remote.map(|clients| *clients as usize).sum::<usize>()
@@ -132,6 +148,7 @@ type Names = [BTreeSet<Bytes>; Topic::ALL.len()];
 #[derive(Debug)]
 pub struct Broker {
     me: NodeId,
+    incarnation: Incarnation,
     /// The subscribers of each channel, pattern or prefix, indexed by `Topic`.
     listeners: [BTreeMap<Bytes, Listeners>; Topic::ALL.len()],
     clients: BTreeMap<u64, Names>,
@@ -146,13 +163,16 @@ pub struct Broker {
     recent_changes: RecentChanges,
     peers: Peers,
     flushes: Flushes,
+    sending: Sending,
+    reception: Reception,
 }
 
 impl Broker {
     /// A broker without clients or peers.
-    pub fn new(me: NodeId) -> Self {
+    pub fn new(me: NodeId, incarnation: Incarnation) -> Self {
         Self {
             me,
+            incarnation,
             listeners: Default::default(),
             clients: BTreeMap::new(),
             bytes: 0,
@@ -163,6 +183,8 @@ impl Broker {
             recent_changes: RecentChanges::default(),
             peers: Peers::default(),
             flushes: Flushes::default(),
+            sending: Sending::default(),
+            reception: Reception::default(),
         }
     }
 
@@ -204,7 +226,8 @@ impl Broker {
             let name = Bytes::copy_from_slice(name);
             if self.clients.entry(client).or_default()[topic as usize].insert(name.clone()) {
                 self.bytes += name.len() + SUBSCRIPTION_BYTES;
-                let clients = &mut self.listeners[topic as usize].entry(name.clone()).or_default().clients;
+                let clients =
+                    Arc::make_mut(&mut self.listeners[topic as usize].entry(name.clone()).or_default().clients);
                 clients.insert(client);
                 changed.push(Interest { topic, name: name.clone(), clients: clients.len() as u32 });
             }
@@ -293,7 +316,7 @@ impl Broker {
             self.clients.values().filter(listens).count()
         };
         Stats {
-            subscribers: clients(&[Topic::Channel, Topic::Pattern, Topic::ShardChannel]),
+            subscribers: clients(&MESSAGES),
             trackers: clients(&TRACKING),
             names: Topic::ALL.map(|topic| self.names(topic, Scope::Node).count()),
             tracked_keys: self.read_keys.keys(),
@@ -331,7 +354,7 @@ impl Broker {
         }
         self.bytes -= name.len() + SUBSCRIPTION_BYTES;
         let clients = self.edit(topic, &name, |listeners| {
-            listeners.clients.remove(&client);
+            Arc::make_mut(&mut listeners.clients).remove(&client);
             listeners.clients.len() as u32
         });
         Some(Interest { topic, name, clients })
@@ -342,7 +365,7 @@ impl Broker {
         let all = &mut self.listeners[topic as usize];
         let listeners = all.entry(name.clone()).or_default();
         let result = change(listeners);
-        if listeners.count(Scope::Mesh) == 0 {
+        if listeners.is_empty() {
             all.remove(name);
         }
         result
@@ -359,6 +382,9 @@ impl Broker {
         effects.push(Effect::Push(client, Push::Subscription { topic, is_added, name, count }));
     }
 }
+
+/// The kinds of subscription that receive published messages.
+const MESSAGES: [Topic; 3] = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
 
 /// The kinds of subscription that `CLIENT TRACKING` uses: prefixes (`BCAST`), and keys that were read.
 pub const TRACKING: [Topic; 2] = [Topic::Prefix, Topic::ReadKeys];

@@ -32,7 +32,7 @@ impl Broker {
     }
 
     pub(super) fn push_to_mesh_monitors(&self, line: &Bytes, effects: &mut Vec<Effect>) {
-        let clients = self.mesh_monitors().into_iter().flat_map(|monitors| &monitors.clients);
+        let clients = self.mesh_monitors().into_iter().flat_map(|monitors| &*monitors.clients);
         effects.extend(clients.map(|client| Effect::Push(*client, Push::Monitor(line.clone()))));
     }
 

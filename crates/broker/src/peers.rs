@@ -1,14 +1,17 @@
 //! Exchanges subscriptions (*interests*) between the brokers of a mesh, so that each knows which nodes want which messages.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_messages::node::BrokerMessage;
 use keyval_messages::ownership::MemberState;
 use keyval_messages::pubsub::{Interest, Topic};
-use keyval_types::{Incarnation, Instant, NodeId};
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
 
-use super::{Broker, Effect, Scope};
+use super::reception::has_lost_writes;
+use super::slot_events::Origin;
+use super::{Broker, Effect, MESSAGES, Scope};
 use keyval_dictionary::Dictionary;
 
 /// What a broker needs to know of the dictionary.
@@ -18,6 +21,8 @@ pub struct Mesh {
     pub is_enabled: bool,
     /// The nodes that are not suspected.
     pub up: BTreeSet<NodeId>,
+    /// The processes that may be running. Empty below feature level 14, where no messages are kept for them.
+    pub alive: BTreeMap<NodeId, Incarnation>,
     /// The longest that a command waits for a peer to confirm a subscription or a flush, or to send its own subscriptions.
     pub patience: Duration,
 }
@@ -26,8 +31,12 @@ impl Mesh {
     /// Derives the state from a dictionary.
     pub fn of(dictionary: &Dictionary) -> Self {
         let up = dictionary.roster.iter().filter(|(_, member)| member.standing != MemberState::Suspect);
+        let keeps_messages = dictionary.feature_level() >= FeatureLevel::KEPT_MESSAGES;
+        let listed = dictionary.roster.iter().map(|(node, member)| (*node, member.node.incarnation));
+        let alive = listed.filter(|(node, incarnation)| keeps_messages && !dictionary.is_dead(*node, *incarnation));
         Self {
             is_enabled: true,
+            alive: alive.collect(),
             up: up.map(|(node, _)| *node).collect(),
             patience: 2 * dictionary.settings.timing.failure_timeout,
         }
@@ -63,6 +72,16 @@ impl Peers {
         &self.mesh
     }
 
+    /// Whether the connection that has brought a peer's subscriptions is still open.
+    pub fn is_listening(&self, peer: NodeId) -> bool {
+        self.known.contains_key(&peer)
+    }
+
+    /// The process at the other end of that connection.
+    pub fn listening_incarnation(&self, peer: NodeId) -> Option<Incarnation> {
+        self.known.get(&peer).map(|(incarnation, _)| *incarnation)
+    }
+
     /// The peers that are up and were sent this node's subscriptions, so that they can respond.
     pub fn reachable(&self) -> impl Iterator<Item = NodeId> {
         self.links.iter().filter(|(peer, link)| link.sent > 0 && self.mesh.up.contains(*peer)).map(|(peer, _)| *peer)
@@ -93,6 +112,15 @@ impl Peers {
 }
 
 impl Broker {
+    /// Follows a new dictionary. The messages of writes that have lost all their replicas are lost too.
+    pub fn adopt(&mut self, now: Instant, dictionary: &Arc<Dictionary>, effects: &mut Vec<Effect>) {
+        let before = self.slot_events.dictionary.replace(Arc::clone(dictionary));
+        if !self.clients.is_empty() && before.is_some_and(|before| has_lost_writes(&before, dictionary)) {
+            self.disconnect_subscribers(effects);
+        }
+        self.set_mesh(now, Mesh::of(dictionary), effects);
+    }
+
     /// Updates which peers are up, and sends this node's subscriptions to those that lack them.
     pub fn set_mesh(&mut self, now: Instant, mesh: Mesh, effects: &mut Vec<Effect>) {
         let peers = &mut self.peers;
@@ -101,6 +129,7 @@ impl Broker {
             peers.unknown.entry(*peer).or_insert(now);
         }
         peers.mesh = mesh;
+        self.update_backlogs(now);
         self.greet_links(now, effects);
         self.advance_flushes(now, effects);
     }
@@ -122,14 +151,23 @@ impl Broker {
         }
     }
 
-    /// Forgets a peer's subscriptions, because the connection that brought them has broken.
+    /// The connection that brought a peer's subscriptions has broken. Its subscribers no longer count, but their messages are kept.
     pub fn forget_peer(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
-        self.drop_interests(peer);
+        let keeps_messages = self.sending.on_disconnected(now, peer);
+        for topic in Topic::ALL {
+            if keeps_messages && MESSAGES.contains(&topic) {
+                let all = self.listeners[topic as usize].values_mut();
+                all.filter_map(|listeners| listeners.nodes.get_mut(&peer)).for_each(|clients| *clients = 0);
+            } else {
+                self.drop_interests(peer, &[topic]);
+            }
+        }
         self.flushes.forget_listener(peer);
         self.advance_flushes(now, effects);
         if self.peers.known.remove(&peer).is_some() && self.peers.mesh.up.contains(&peer) {
             self.peers.unknown.insert(peer, now);
         }
+        self.update_backlogs(now);
     }
 
     /// Handles a message from another node's broker. Returns true if it lists all of the peer's subscriptions, so that messages for
@@ -149,7 +187,12 @@ impl Broker {
                 }
                 self.peers.known.insert(peer, (incarnation, version));
                 self.peers.unknown.remove(&peer);
-                self.set_interests(peer, is_complete, interests);
+                if is_complete {
+                    self.resume_backlog(now, (peer, incarnation), &interests, effects);
+                    self.drop_interests(peer, &Topic::ALL);
+                }
+                self.sending.on_heard(peer);
+                self.set_interests(peer, interests);
                 effects.push(Effect::Respond(peer, BrokerMessage::Confirmed { version }));
                 if is_complete {
                     self.flushes.forget_listener(peer);
@@ -163,7 +206,17 @@ impl Broker {
                 }
             }
             BrokerMessage::Flush(step) => self.on_flush_step(now, peer, step, effects),
-            BrokerMessage::Announce(all) => all.iter().for_each(|it| self.deliver_from_peer(it, effects)),
+            BrokerMessage::Announce(all) => all.iter().for_each(|it| self.deliver(it, Origin::Peer, effects)),
+            BrokerMessage::Messages { number, wants_receipt, announcements } => {
+                if self.reception.admit_frame((peer, incarnation), number) {
+                    announcements.iter().for_each(|it| self.deliver(it, Origin::Peer, effects));
+                }
+                effects.extend(wants_receipt.then_some(Effect::Request(peer, BrokerMessage::Received(number))));
+            }
+            BrokerMessage::Received(number) => self.sending.on_receipt((peer, incarnation), number),
+            BrokerMessage::Missed { subscriptions, writes } => {
+                self.on_missed((peer, incarnation), subscriptions, writes, effects);
+            }
         }
         false
     }
@@ -212,10 +265,7 @@ impl Broker {
         })
     }
 
-    fn set_interests(&mut self, peer: NodeId, is_complete: bool, interests: Vec<Interest>) {
-        if is_complete {
-            self.drop_interests(peer);
-        }
+    fn set_interests(&mut self, peer: NodeId, interests: Vec<Interest>) {
         for Interest { topic, name, clients } in interests {
             // A copy, because the name may share the buffer of its connection.
             self.edit(topic, &bytes::Bytes::copy_from_slice(&name), |listeners| match clients {
@@ -225,11 +275,11 @@ impl Broker {
         }
     }
 
-    fn drop_interests(&mut self, peer: NodeId) {
-        for all in &mut self.listeners {
-            all.retain(|_, listeners| {
+    pub(super) fn drop_interests(&mut self, peer: NodeId, topics: &[Topic]) {
+        for topic in topics {
+            self.listeners[*topic as usize].retain(|_, listeners| {
                 listeners.nodes.remove(&peer);
-                listeners.count(Scope::Mesh) > 0
+                !listeners.is_empty()
             });
         }
     }

@@ -28,7 +28,7 @@ pub(super) enum Origin {
 pub(super) struct SlotEvents {
     /// The clients that receive only the events of this node's slots.
     clients: BTreeSet<u64>,
-    dictionary: Option<Arc<Dictionary>>,
+    pub dictionary: Option<Arc<Dictionary>>,
 }
 
 impl SlotEvents {
@@ -86,10 +86,5 @@ impl Broker {
     /// Gives a client only the keyspace notifications of this node's slots, until its subscriptions are forgotten.
     pub fn limit_to_own_slots(&mut self, client: u64) {
         self.slot_events.clients.insert(client);
-    }
-
-    /// Sets the dictionary that tells which slots this node heads.
-    pub fn set_dictionary(&mut self, dictionary: Arc<Dictionary>) {
-        self.slot_events.dictionary = Some(dictionary);
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use keyval_messages::pubsub::Announcement;
-use keyval_types::Incarnation;
+use keyval_messages::pubsub::{Announcement, LogId, WritePosition};
+use keyval_types::{RangeId, Sequence, ShardId};
 
 use super::*;
 
@@ -13,7 +13,8 @@ const NOW: Instant = Instant(1);
 struct Network {
     brokers: Vec<Broker>,
     pushes: Vec<(u64, Push)>,
-    /// The nodes to which an `Announce` message was sent.
+    disconnected: Vec<u64>,
+    /// The nodes to which messages were sent.
     announced_to: Vec<usize>,
 }
 
@@ -22,7 +23,8 @@ fn id(node: usize) -> NodeId {
 }
 
 fn mesh(nodes: usize) -> Mesh {
-    Mesh { is_enabled: true, up: (0..nodes).map(id).collect(), patience: PATIENCE }
+    let alive = (0..nodes).map(|node| (id(node), Incarnation(1))).collect();
+    Mesh { is_enabled: true, up: (0..nodes).map(id).collect(), alive, patience: PATIENCE }
 }
 
 fn names(text: &'static str) -> Vec<Bytes> {
@@ -39,8 +41,8 @@ fn changed(keys: &'static str, writer: Option<(NodeId, u64)>) -> [Announcement; 
 
 impl Network {
     fn new(nodes: usize) -> Self {
-        let brokers = (0..nodes).map(|node| Broker::new(id(node))).collect();
-        let mut network = Self { brokers, pushes: Vec::new(), announced_to: Vec::new() };
+        let brokers = (0..nodes).map(|node| Broker::new(id(node), Incarnation(1))).collect();
+        let mut network = Self { brokers, pushes: Vec::new(), disconnected: Vec::new(), announced_to: Vec::new() };
         for node in 0..nodes {
             network.at(node, |broker, effects| broker.set_mesh(NOW, mesh(nodes), effects));
             for peer in (0..nodes).filter(|peer| *peer != node) {
@@ -61,9 +63,11 @@ impl Network {
         for effect in effects {
             match effect {
                 Effect::Push(client, push) => self.pushes.push((client, push)),
+                Effect::PushToAll(clients, push) => self.pushes.extend(clients.iter().map(|it| (*it, push.clone()))),
+                Effect::Disconnect(client) => self.disconnected.push(client),
                 Effect::Request(to, message) | Effect::Respond(to, message) => {
                     let to = to.0 as usize;
-                    self.announced_to.extend(matches!(message, BrokerMessage::Announce(_)).then_some(to));
+                    self.announced_to.extend(matches!(message, BrokerMessage::Messages { .. }).then_some(to));
                     self.at(to, |broker, effects| broker.on_peer(NOW, (id(node), Incarnation(1)), message, effects));
                 }
             }
@@ -73,6 +77,24 @@ impl Network {
     fn subscribe(&mut self, node: usize, client: u64, topic: Topic, text: &'static str) {
         self.at(node, |broker, effects| broker.subscribe(NOW, client, (topic, &names(text)), effects)).unwrap();
         self.pushes.clear();
+    }
+
+    /// Breaks the connection on which `from` sends its messages to `to`.
+    fn disconnect(&mut self, from: usize, to: usize) {
+        self.at(to, |broker, effects| broker.link_down(id(from), effects));
+        self.at(from, |broker, effects| broker.forget_peer(NOW, id(to), effects));
+    }
+
+    fn reconnect(&mut self, from: usize, to: usize) {
+        self.at(to, |broker, effects| broker.link_up(NOW, id(from), effects));
+    }
+
+    fn announce(&mut self, node: usize, announcement: Announcement) {
+        self.at(node, |broker, effects| broker.announce(&[announcement], effects));
+    }
+
+    fn take_receivers(&mut self) -> Vec<u64> {
+        self.take_pushes().into_iter().map(|(client, _)| client).collect()
     }
 
     fn take_pushes(&mut self) -> Vec<(u64, Push)> {
@@ -124,7 +146,7 @@ fn a_new_connection_replaces_the_interests_of_the_old_one() {
 
 #[test]
 fn nothing_is_sent_without_a_dictionary() {
-    let (mut broker, mut effects) = (Broker::new(id(0)), Vec::new());
+    let (mut broker, mut effects) = (Broker::new(id(0), Incarnation(1)), Vec::new());
     broker.set_mesh(NOW, Mesh { is_enabled: false, ..mesh(2) }, &mut effects);
     broker.link_up(NOW, id(1), &mut effects);
     assert_eq!(effects, []);
@@ -216,7 +238,7 @@ fn a_key_matches_each_of_its_prefixes_among_many() {
 
 #[test]
 fn subscriptions_beyond_a_limit_are_refused_as_a_whole() {
-    let (mut broker, mut effects) = (Broker::new(id(0)), Vec::new());
+    let (mut broker, mut effects) = (Broker::new(id(0), Incarnation(1)), Vec::new());
     let longest = Bytes::from(vec![0; MAX_NAME_BYTES]);
     let cases = [
         (Topic::Channel, vec!["a".into(), vec![0; MAX_NAME_BYTES + 1].into()]),
@@ -247,4 +269,93 @@ fn a_cluster_client_receives_only_the_keyspace_events_of_its_node_and_all_other_
     for channel in ["news", "__keyspace@", "__keyspace@__:k", "__keyspace@0", "__keyother@0__:k"] {
         assert_eq!(receivers(channel), [1, 2, 3], "{channel}");
     }
+}
+
+fn write(sequence: u64) -> WritePosition {
+    WritePosition { log: LogId::new(ShardId::starting_at(RangeId(0)), 1), sequence: Sequence(sequence) }
+}
+
+fn written(sequence: u64, channel: &'static str) -> Announcement {
+    Announcement::Written(write(sequence), vec![publication(channel)])
+}
+
+fn repeated(node: usize, announcement: Announcement) -> Announcement {
+    Announcement::Repeated((id(node), Incarnation(1)), Box::new(announcement))
+}
+
+#[test]
+fn a_new_connection_brings_each_missing_message_once() {
+    let mut network = Network::new(2);
+    network.subscribe(1, 7, Topic::Channel, "a");
+    network.subscribe(1, 8, Topic::Channel, "b");
+    network.announce(0, written(1, "a"));
+    network.brokers[0].publish(publication("b"), &mut Vec::new());
+    network.disconnect(0, 1);
+    network.announce(0, written(2, "a"));
+    assert_eq!((network.take_receivers(), network.brokers[0].receivers(false, b"a")), (vec![7], 0));
+    for expected in [&[8, 7][..], &[]] {
+        network.reconnect(0, 1);
+        assert_eq!(network.take_receivers(), expected);
+        network.disconnect(0, 1);
+    }
+    assert!(network.disconnected.is_empty());
+}
+
+#[test]
+fn a_full_backlog_disconnects_only_the_subscribers_of_what_it_has_given_up() {
+    let mut network = Network::new(3);
+    for (client, channel) in [(6, "early"), (7, "large"), (8, "late"), (9, "quiet")] {
+        network.subscribe(1, client, Topic::Channel, channel);
+    }
+    network.announce(0, written(1, "early"));
+    network.disconnect(0, 1);
+    let large = Publication { message: vec![0; backlog::MAX_BACKLOG_BYTES].into(), ..publication("large") };
+    network.announce(0, Announcement::Written(write(2), vec![large]));
+    let addressees = network.brokers[0].addressees(write(3), &[publication("late")]);
+    assert!(matches!(&addressees[..], [addressee] if addressee.messages.is_none()));
+    network.announce(0, written(3, "late"));
+    network.reconnect(0, 1);
+    network.announce(2, repeated(1, Announcement::Forgotten(write(3))));
+    assert_eq!((network.take_receivers(), network.disconnected), (vec![6, 8], vec![7]));
+}
+
+#[test]
+fn a_later_head_repeats_no_message_and_disconnects_only_for_a_write_that_is_missing() {
+    let mut network = Network::new(3);
+    network.subscribe(2, 7, Topic::Channel, "a");
+    network.subscribe(2, 8, Topic::ReadKeys, "");
+    network.announce(0, written(1, "a"));
+    for announcement in [Announcement::Forgotten(write(1)), written(1, "a"), written(2, "a")] {
+        network.announce(1, repeated(2, announcement));
+    }
+    network.announce(0, written(2, "a"));
+    assert_eq!((network.take_receivers(), network.disconnected.len()), (vec![7, 7], 0));
+    network.announce(1, repeated(2, Announcement::Forgotten(write(3))));
+    assert_eq!(network.disconnected, [7]);
+}
+
+#[test]
+fn a_client_that_has_subscribed_unheard_is_disconnected_if_a_write_has_published_meanwhile() {
+    let mut network = Network::new(2);
+    network.subscribe(1, 7, Topic::Channel, "old");
+    for (client, channel, publishes) in [(8, "first", false), (9, "second", true)] {
+        network.disconnect(0, 1);
+        network.subscribe(1, client, Topic::Channel, channel);
+        if publishes {
+            network.announce(0, written(1, channel));
+        }
+        network.reconnect(0, 1);
+    }
+    assert_eq!(network.disconnected, [9]);
+}
+
+#[test]
+fn a_node_that_was_declared_dead_disconnects_its_subscribers_before_they_get_a_later_message() {
+    let mut network = Network::new(2);
+    network.subscribe(1, 7, Topic::Channel, "a");
+    network.disconnect(0, 1);
+    network.at(0, |broker, effects| broker.set_mesh(NOW, mesh(1), effects));
+    network.announce(0, written(1, "a"));
+    network.reconnect(0, 1);
+    assert_eq!((network.take_receivers().len(), network.disconnected), (0, vec![7]));
 }

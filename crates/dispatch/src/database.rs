@@ -11,14 +11,17 @@ use bytes::Bytes;
 use keyval_dictionary::Dictionary;
 use keyval_engine::commands::groups::{GroupTable, Locator};
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
-use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::follow::parse_range_name;
+use keyval_messages::request::RangeRequest;
 use keyval_resp::{self as resp, ProtocolError};
 use keyval_types::{Address, Database, FeatureLevel, RangeId};
 
 use super::action::{CommandOutcome, ran};
+use super::atomic::Atomic;
 use super::errors;
-use super::fan_out::Reach;
+use super::fan_out::{Reach, Step};
 use super::key_walk::KeyWalk;
 use super::own_slots::OwnSlots;
 use super::plan::{Plan, one, plan, plan_by, scan};
@@ -91,6 +94,33 @@ impl Planning<'_> {
     /// # Errors
     /// The error reply, when the command cannot be run.
     pub fn plan(self, spec: &Spec, arguments: CommandArgsVec) -> Result<Plan, Reply> {
+        let is_atomic = matches!(spec.work, Work::Data(Route::Every(_), _) | Work::Walk(_))
+            && matches!(spec.name, "keys" | "dbsize" | "flushdb" | "flushall")
+            && matches!(self.reach, Reach::Mesh)
+            && !self.runs.has_damage()
+            && !planted::is(Bug::ShardsApart);
+        if is_atomic { self.plan_atomic(spec, arguments) } else { self.plan_in_parts(spec, arguments) }
+    }
+
+    /// Sends the command's parts only as probes, if it has several.
+    fn plan_atomic(self, spec: &Spec, arguments: CommandArgsVec) -> Result<Plan, Reply> {
+        let probes = match self.plan_in_parts(spec, arguments.clone())? {
+            Plan::Many(requests, _) if requests.len() > 1 => {
+                let words = CommandArgs::from(vec![Bytes::from_static(b"DBSIZE")]);
+                requests.into_iter().map(|it| RangeRequest { words: words.clone(), write: false, ..it }).collect()
+            }
+            Plan::Walk(mut walk) => match walk.begin(0) {
+                Step::Send(scans) => scans,
+                Step::Reply(_) => unreachable!("a database has a range"),
+            },
+            plan => return Ok(plan),
+        };
+        let to = Address::Coordinator(self.planner.layout.database);
+        let transaction = RangeRequest::command(to, arguments.into(), spec.writes());
+        Ok(Plan::Walk(Box::new(KeyWalk::atomic(Atomic::new(probes, transaction)))))
+    }
+
+    fn plan_in_parts(self, spec: &Spec, arguments: CommandArgsVec) -> Result<Plan, Reply> {
         let Self { planner, reach, runs } = self;
         if planner.version() == 0 || !planner.may_become_stale(spec) {
             return planner.route(spec, arguments, reach, runs);
@@ -173,11 +203,7 @@ impl<'a> Planner<'a> {
         runs: Runs<'_>,
     ) -> Result<Plan, Reply> {
         let version = self.version();
-        // This also checks the arguments for a transaction.
-        let mut plan = self.route(spec, arguments.clone(), reach, runs)?;
-        if self.needs_transaction(spec, reach) {
-            return Ok(one(spec, arguments, Address::Coordinator(self.layout.database)));
-        }
+        let mut plan = self.route(spec, arguments, reach, runs)?;
         match &mut plan {
             Plan::One(request) => request.groups = version,
             Plan::Many(requests, _) => {
@@ -188,13 +214,6 @@ impl<'a> Planner<'a> {
             Plan::Connection | Plan::Mesh => {}
         }
         Ok(plan)
-    }
-
-    /// Whether a key that moves could be counted twice or not at all, or survive a flush of the whole database.
-    fn needs_transaction(self, spec: &Spec, reach: Reach<'_>) -> bool {
-        self.table.is_some_and(GroupTable::is_moving)
-            && matches!(reach, Reach::Mesh)
-            && (spec.writes() || spec.name == "dbsize")
     }
 
     pub(super) fn database_of(self, range: RangeId) -> Database {
@@ -295,7 +314,6 @@ fn plan_follow(spec: &Spec, arguments: CommandArgsVec, planner: Planner<'_>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key_walk::Step;
     use crate::resolve;
 
     const ONE: RangeId = RangeId(16);

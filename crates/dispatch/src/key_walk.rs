@@ -1,16 +1,15 @@
 //! `KEYS` and `RANDOMKEY`. The session runs them as rounds of `SCAN` requests, so no store spends longer on them than on a scan.
 //!
-//! While keys move, `KEYS` visits each key's source before its destination, as `SCAN` does (guard K6 in docs/internals/protocol.md).
-
-use std::collections::BTreeSet;
+//! On the client port, `KEYS` takes only the first round in this way, and goes on as `atomic` describes.
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::{Locator, ScanOrder};
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::keyspace::CURSOR_BITS;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Address, Database, RangeId};
+use keyval_types::{Address, Database};
 
+use super::atomic::Atomic;
 pub use super::fan_out::Step;
 use super::fan_out::{Reach, is_moved, take_step};
 use super::glob;
@@ -39,7 +38,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: 2,
         categories: &["keyspace", "dangerous"],
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-        summary: "Returns the keys that match a pattern. Not atomic.",
+        summary: "Returns the keys that match a pattern.",
         complexity: "O(N) in the number of keys",
         work: Work::Walk(Goal::Matching),
         ..WALK
@@ -63,10 +62,6 @@ pub struct KeyWalk {
     /// Whether a range that this node no longer heads counts as empty.
     skips_moved: bool,
     unvisited: Vec<Run>,
-    /// The ranges to visit once all scans have ended, last stage first.
-    later_stages: Vec<Vec<Run>>,
-    /// The keys that were found, if one may be found in two ranges.
-    seen: Option<BTreeSet<Bytes>>,
     /// The scans of the current round.
     open: Vec<Cursor>,
     found: Vec<Reply>,
@@ -84,6 +79,7 @@ pub struct KeyWalk {
 enum Delegate {
     Slots(Box<SlotWalk>),
     Scan(Box<ScanWalk>),
+    Atomic(Box<Atomic>),
 }
 
 /// A key that moves may evade the scans. So `RANDOMKEY` then leaves it to a transaction to say that there is none.
@@ -116,14 +112,11 @@ impl KeyWalk {
         }
         let skips_moved = reach.skips_moved();
         let may_miss = goal == Goal::Random && locator.is_moving() && !skips_moved;
-        let may_repeat = goal == Goal::Matching && locator.is_moving() && !skips_moved;
         Ok(Self {
             goal,
             pattern,
             skips_moved,
-            unvisited: if may_repeat { Vec::new() } else { runs.of_database(locator, reach) },
-            later_stages: if may_repeat { stages(locator) } else { Vec::new() },
-            seen: may_repeat.then(BTreeSet::new),
+            unvisited: runs.of_database(locator, reach),
             open: Vec::new(),
             found: Vec::new(),
             random_state: 0,
@@ -142,14 +135,21 @@ impl KeyWalk {
         Self::delegating(Delegate::Scan(Box::new(walk)))
     }
 
+    pub(super) fn atomic(command: Atomic) -> Self {
+        Self::delegating(Delegate::Atomic(Box::new(command)))
+    }
+
+    /// Whether the command is applied wholly or not at all.
+    pub fn is_atomic(&self) -> bool {
+        matches!(self.delegate, Some(Delegate::Atomic(_)))
+    }
+
     fn delegating(delegate: Delegate) -> Self {
         Self {
             goal: Goal::Matching,
             pattern: None,
             skips_moved: true,
             unvisited: Vec::new(),
-            later_stages: Vec::new(),
-            seen: None,
             open: Vec::new(),
             found: Vec::new(),
             random_state: 0,
@@ -191,12 +191,12 @@ impl KeyWalk {
         match &mut self.delegate {
             Some(Delegate::Slots(walk)) => return walk.step(replies),
             Some(Delegate::Scan(walk)) => return walk.step(replies, self.version),
+            Some(Delegate::Atomic(command)) => return command.step(replies),
             None => {}
         }
         if self.recheck == Recheck::Sent {
             return Step::Reply(replies.into_iter().next().unwrap_or(Reply::Null));
         }
-        let known = self.found.len();
         for (cursor, reply) in std::mem::take(&mut self.open).into_iter().zip(replies) {
             match reply {
                 Reply::Array(page) => match take_step(page, &mut self.found) {
@@ -208,10 +208,6 @@ impl KeyWalk {
                 error => return Step::Reply(error),
             }
         }
-        if let Some(seen) = &mut self.seen {
-            let is_repeated = |key: &mut Reply| matches!(key, Reply::Bulk(key) if !seen.insert(key.clone()));
-            self.found.extract_if(known.., is_repeated).for_each(drop);
-        }
         if self.goal == Goal::Random && !self.found.is_empty() {
             self.unvisited.clear();
             self.open.retain(|_| self.found.len() < SAMPLE_SIZE);
@@ -221,9 +217,6 @@ impl KeyWalk {
     }
 
     fn next_round(&mut self, runs: usize) -> Step {
-        if self.open.is_empty() && self.unvisited.is_empty() {
-            self.unvisited = self.later_stages.pop().unwrap_or_default();
-        }
         while self.open.len() < runs && !self.unvisited.is_empty() {
             let index = self.random_below(self.unvisited.len());
             let run = self.unvisited.swap_remove(index);
@@ -276,20 +269,14 @@ impl KeyWalk {
     }
 }
 
-/// The groups that keys leave, the sharded ranges and all groups, in reverse order.
-fn stages(locator: Locator<'_>) -> Vec<Vec<Run>> {
-    let is_sharded = |range: &RangeId| locator.map().ids().contains(&range.0);
-    let order = ScanOrder::new(locator, 0);
-    let stages = order.ranges().chunk_by(|one, next| is_sharded(one) == is_sharded(next));
-    stages.rev().map(|ranges| Runs::NONE.divide(ranges.iter().copied())).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use keyval_engine::commands::{KeyMap, errors, execute};
     use keyval_engine::keyspace::Keyspace;
     use keyval_messages::chain::{Change, Value};
-    use keyval_types::{Now, Slot};
+    use keyval_types::{Now, RangeId, Slot};
 
     use super::*;
 

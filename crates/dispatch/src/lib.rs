@@ -14,6 +14,7 @@
 mod about;
 pub mod acl;
 mod action;
+mod atomic;
 pub mod blocking;
 mod clearance;
 pub mod client_control;

@@ -39,6 +39,11 @@ impl<'a> Runs<'a> {
         self.0.is_some()
     }
 
+    /// Whether some range has lost its keys to a damaged disk. It takes part in no transaction, but may be flushed.
+    pub(crate) fn has_damage(self) -> bool {
+        self.0.is_some_and(|dictionary| !dictionary.operations().damaged_ranges().is_empty())
+    }
+
     /// The runs of a database, among the ranges within reach.
     pub(crate) fn of_database(self, locator: Locator<'_>, reach: Reach<'_>) -> Vec<Run> {
         let ids = locator.map().ids();

@@ -5,7 +5,7 @@
 //! # Invariants
 //!
 //! - All state here ends by itself within a minute of the last request.
-//! - A cut holds writes for at most `MAX_HOLD` (guard L1 in docs/internals/protocol.md).
+//! - A cut holds writes for at most `MAX_HOLD`, and a mirror's for `MAX_DRAIN` (guards L2 and L5 in docs/internals/protocol.md).
 
 use std::time::Duration;
 
@@ -17,6 +17,9 @@ use crate::log::Log;
 
 /// The longest that a head holds writes, if the second round of a cut does not arrive.
 const MAX_HOLD: Duration = Duration::from_millis(50);
+
+/// How long a head refuses prepares after a mirror has asked it to. The mirror's hold may last as long, because it reads keys meanwhile.
+const MAX_DRAIN: Duration = Duration::from_millis(250);
 
 /// How long the backlog of a shard outlasts its split or merge.
 const EARLIER_BACKLOG_LIFETIME: Duration = Duration::from_secs(10);
@@ -69,6 +72,8 @@ pub struct Followers {
     stored: StoredWrites,
     /// Until this instant the head makes no write, because a continuous backup is taking a cut.
     held_until: Instant,
+    /// Until this instant the head refuses prepares, because a mirror is about to take a cut.
+    drains_until: Instant,
     /// Until this instant the ranges keep the backlogs of their earlier shards.
     earlier_until: Option<Instant>,
 }
@@ -117,7 +122,22 @@ impl Followers {
 
     /// Begins the hold of writes in the first round of a cut, or ends it in the second.
     pub(crate) fn mark_cut(&mut self, holds: bool, now: Instant) {
-        self.held_until = if holds && !planted::is(Bug::CutUnheld) { now + MAX_HOLD } else { Instant(0) };
+        if holds && !planted::is(Bug::CutUnheld) {
+            self.held_until = self.drains_until.max(now + MAX_HOLD);
+        } else {
+            self.held_until = Instant(0);
+            self.drains_until = Instant(0);
+        }
+    }
+
+    /// Refuses prepares until the end of the next cut.
+    pub fn drain(&mut self, now: Instant) {
+        self.drains_until = now + MAX_DRAIN;
+    }
+
+    /// Whether the head refuses prepares, so that its intents come to an end.
+    pub fn is_draining(&self, now: Instant) -> bool {
+        now < self.drains_until
     }
 
     /// Until this instant the head makes no write, because a continuous backup is taking a cut.

@@ -7,6 +7,7 @@
 mod control;
 mod inspection;
 mod interface;
+mod pubsub;
 mod routes;
 mod session;
 pub(crate) mod upkeep;
@@ -153,6 +154,7 @@ pub struct Node {
     /// Which scripts have stayed within their range.
     confinement: Arc<Confinement>,
     pub(crate) routes: RouteCounts,
+    pub(crate) pubsub: pubsub::PubSub,
     /// The batches of commands that the stores have not answered completely, by their id (ticket).
     batches: BTreeMap<u64, PendingBatch>,
     /// The last id (ticket) given to a batch of commands for a store.
@@ -279,6 +281,7 @@ impl Node {
             workers: (0..setup.workers).map(config).map(Worker::new).collect(),
             confinement,
             routes: RouteCounts::default(),
+            pubsub: pubsub::PubSub::new(me, incarnation),
             batches: BTreeMap::new(),
             tickets: 0,
             mail: VecDeque::new(),
@@ -486,7 +489,7 @@ impl Node {
                 return self.deliver(now, out);
             }
             NodeMessage::KeepAlive(_) => return self.on_keepalive(peer),
-            NodeMessage::Broker(_) => unreachable!("simulated nodes have no broker"),
+            NodeMessage::Broker(message) => return self.pubsub.on_peer((from, connection), message, now, out),
             NodeMessage::Relay(RelayMessage::Carry { id, requests }) => {
                 self.submit_to_stores(BatchSource::Peer { node: peer, connection, id }, requests, out);
                 return self.deliver(now, out);
@@ -505,6 +508,10 @@ impl Node {
         }
         if lane == Lane::Data {
             let input = if up { router::Input::LinkUp(peer) } else { router::Input::LinkDown(peer) };
+            self.pubsub.with(out, |broker, effects| match up {
+                true => broker.link_up(now.instant, peer, effects),
+                false => broker.link_down(peer, effects),
+            });
             self.take_input(NodeInput::Router(input), now, out);
         }
         for worker in 0..self.stores.len() {
@@ -515,6 +522,9 @@ impl Node {
 
     /// Reports that an incoming data connection has opened or closed. Either way, frames from the peer may have been lost.
     pub(crate) fn inbound_changed(&mut self, peer: NodeId, up: bool, now: Now, out: &mut Vec<Output>) {
+        if !up {
+            self.pubsub.on_inbound_closed(peer, now, out);
+        }
         for worker in 0..self.stores.len() {
             let input = if up { store::Input::LinkUp(peer) } else { store::Input::LinkDown(peer) };
             self.take_input(NodeInput::Store(worker, input), now, out);
@@ -594,6 +604,7 @@ impl Node {
             NodeInput::Store(worker, input) => {
                 if let store::Input::Adopt(adoption) = &input {
                     self.adopted = Some(adoption.clone());
+                    self.pubsub.adopt(&adoption.published.dictionary, now, out);
                 }
                 if let store::Input::Batch { requests, .. } = &input {
                     out.extend(

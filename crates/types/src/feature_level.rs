@@ -117,6 +117,12 @@ impl FeatureLevel {
     /// Part of level 14: a node may ask another to pause or disconnect all its clients.
     pub const CLIENT_CONTROL: Self = Self::HOSTS;
 
+    /// Part of level 14: published messages travel with their writes, and are sent again after a failover or on a new connection.
+    pub const KEPT_MESSAGES: Self = Self::HOSTS;
+
+    /// Part of level 14: a mirror may have the heads finish their transactions for a cut.
+    pub const MIRROR_CUTS: Self = Self::HOSTS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::HOSTS;

@@ -143,6 +143,12 @@ impl Client {
         Some(Instant(self.deadline.load(Ordering::Relaxed))).filter(|deadline| deadline.0 > 0)
     }
 
+    /// Hides the client from the list, and has its session close the connection.
+    pub fn kill(&self) {
+        self.killed.store(true, Ordering::Relaxed);
+        self.signals.send(Signal::Evict);
+    }
+
     pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Relaxed)
     }
@@ -285,13 +291,6 @@ impl Clients {
         let all = lock(&self.all);
         let clients = all.values().filter(|client| client.endpoint == Endpoint::Client && !client.is_internal());
         clients.map(|client| client.active_ms.load(Ordering::Relaxed)).max().unwrap_or(0)
-    }
-
-    /// Marks a client as killed, which hides it from the list.
-    pub fn mark_killed(&self, id: u64) {
-        if let Some(client) = lock(&self.all).get(&id) {
-            client.killed.store(true, Ordering::Relaxed);
-        }
     }
 
     /// Records why a client is blocked, or that it no longer is.

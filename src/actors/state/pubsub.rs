@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::Bytes;
-use keyval_broker::{Broker, Effect, Flush, Mesh};
+use keyval_broker::{Broker, Effect, Flush};
 use keyval_dictionary::Dictionary;
 use keyval_dispatch::pubsub::tracking;
 use keyval_engine::commands::Audience;
 use keyval_messages::node::{BrokerMessage, NodeMessage};
-use keyval_messages::pubsub::{Announcement, Topic};
+use keyval_messages::pubsub::{Addressee, Announcement, Publication, Topic, WritePosition};
 use keyval_types::{Incarnation, Instant, NodeId};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
@@ -53,9 +53,9 @@ struct State {
 }
 
 impl PubSub {
-    pub fn new(me: NodeId, output_limit: usize) -> Self {
+    pub fn new(me: NodeId, incarnation: Incarnation, output_limit: usize) -> Self {
         let state = State {
-            broker: Broker::new(me),
+            broker: Broker::new(me, incarnation),
             effects: Vec::new(),
             clients: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -77,7 +77,7 @@ impl PubSub {
     }
 
     /// Delivers the messages and invalidations that a head releases once their write is replicated. They go in chunks to bound memory,
-    /// because the broker creates one effect per message and subscriber before any output limit applies.
+    /// because the broker creates one effect per invalidation and client before any output limit applies.
     pub fn announce(&self, announcements: &[Announcement]) {
         announcements.chunks(64).for_each(|part| self.with(|broker, effects| broker.announce(part, effects)));
     }
@@ -121,6 +121,16 @@ impl PubSub {
                 Effect::Push(client, push) => {
                     if let Some(client) = state.clients.get(&client) {
                         client.pushes.push(push, self.output_limit);
+                    }
+                }
+                Effect::PushToAll(clients, push) => {
+                    let clients = clients.iter().filter_map(|client| state.clients.get(client));
+                    clients.for_each(|client| client.pushes.push(push.clone(), self.output_limit));
+                }
+                Effect::Disconnect(client) => {
+                    if let Some(client) = state.clients.remove(&client) {
+                        tracing::info!(client = %client.from, "disconnected a subscriber that may have missed a message");
+                        client.kill();
                     }
                 }
                 Effect::Request(peer, message) => send(state.links.get(&peer), message),
@@ -201,6 +211,10 @@ fn send(outbox: Option<&Arc<Outbox>>, message: BrokerMessage) {
 }
 
 impl Audience for PubSub {
+    fn addressees(&self, write: WritePosition, messages: &[Publication]) -> Vec<Addressee> {
+        lock(&self.state).broker.addressees(write, messages)
+    }
+
     fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
         lock(&self.state).broker.receivers(is_sharded, channel)
     }
@@ -235,8 +249,7 @@ pub async fn follow_dictionary(node: Arc<Node>) {
         if let Some(dictionary) = node.adopted().map(|published| published.dictionary.clone()) {
             let before = last.replace(dictionary.clone());
             node.pubsub.with(|broker, effects| {
-                broker.set_dictionary(dictionary.clone());
-                broker.set_mesh(node.now().instant, Mesh::of(&dictionary), effects);
+                broker.adopt(node.now().instant, &dictionary, effects);
                 if broker.has_trackers() && before.is_some_and(|before| has_new_head(&before, &dictionary)) {
                     broker.flush_caches(effects);
                 }

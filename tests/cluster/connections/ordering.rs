@@ -7,6 +7,7 @@ use crate::client::Client;
 use crate::mesh::{Mesh, Plan, until};
 use crate::placement::pinned::{ask, connect, expect, plan, show};
 use crate::proxy::LinkState;
+use crate::support::background_threads::BackgroundThreads;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -142,6 +143,48 @@ fn assert_never_overtaken(mesh: &Mesh, keys: &[String]) {
     });
 }
 
+/// Runs `check` again and again, while another node's client runs these commands in turn.
+fn check_beside(mesh: &Mesh, lines: &[String], mut check: impl FnMut(&mut Client)) {
+    const CHECKS: usize = 15;
+    let [mut writer, mut reader] = [0, 1].map(|node| connect(&mesh.nodes[node].client, 0));
+    let (writing, stop) = BackgroundThreads::start();
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            while !stop.is_set() {
+                lines.iter().for_each(|line| assert_eq!(ask(&mut writer, line), "OK"));
+            }
+        });
+        let _writing = writing;
+        (0..CHECKS).for_each(|_| check(&mut reader));
+    });
+}
+
+/// The commands on all keys see a key under exactly one of these names while it is renamed.
+fn assert_renames_are_atomic(mesh: &Mesh, keys: &[String]) {
+    let client = &mut connect(&mesh.nodes[0].client, 0);
+    expect(client, &[(&format!("SET {} 1", keys[0]), "OK")]);
+    let size = ask(client, "DBSIZE");
+    let renames = keys.iter().zip(keys.iter().cycle().skip(1)).map(|(from, to)| format!("RENAME {from} {to}"));
+    check_beside(mesh, &renames.collect::<Vec<_>>(), |client| {
+        let found = ask(client, "KEYS key:*");
+        assert!(keys.iter().any(|key| found == format!("[{key}]")), "{found}");
+        assert_eq!(ask(client, "DBSIZE"), size);
+    });
+}
+
+#[test]
+fn keys_sees_one_instant_of_a_packed_mesh_that_takes_several_scans() {
+    let mesh = Mesh::of(Plan::of(2, 2).with_spread("auto").without_learning());
+    mesh.until_settled(0, PATIENCE);
+    let fill = ["EVAL", "for number = 1, 20000 do redis.call('SET', 'other:' .. number, 1) end", "0"];
+    for database in [0, 1] {
+        let client = &mut connect(&mesh.nodes[0].client, database);
+        assert_eq!(show(client.ask(&fill).expect("a reply")), "nil");
+        assert_eq!(ask(client, "KEYS *").split(' ').count(), 20_000);
+    }
+    assert_renames_are_atomic(&mesh, &(0..6).map(|number| format!("key:{number}")).collect::<Vec<_>>());
+}
+
 #[test]
 fn pipelines_keep_their_order_by_default_in_a_mesh_that_has_grown_to_six() {
     let mut mesh = Mesh::of(Plan::of(6, 2).with_spread("auto").without_learning());
@@ -173,6 +216,14 @@ fn pipelines_keep_their_order_by_default_in_a_mesh_that_has_grown_to_six() {
         codes(&["GET #0", "LLEN #1", "HGETALL #2", "EXISTS #3", "GET #2"]),
         ["a", "-WRONGTYPE", "[f v]", "1", "-WRONGTYPE"]
     );
+
+    let names = keys.join(" ");
+    check_beside(&mesh, &[format!("MSET {} 1", keys.join(" 1 "))], |client| {
+        let replies = exchange(client, &["FLUSHDB".into(), format!("EXISTS {names}")]);
+        assert!(replies == ["OK", "0"] || replies == ["OK", "6"], "{replies:?}");
+    });
+    expect(client, &[("FLUSHALL", "OK")]);
+    assert_renames_are_atomic(&mesh, &keys);
 }
 
 #[test]

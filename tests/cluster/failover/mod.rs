@@ -6,6 +6,7 @@ pub mod detour;
 pub mod duration;
 pub mod exactly_once;
 pub mod kill_each_role;
+mod messages;
 pub mod node_loss;
 pub mod outage;
 pub mod paused_replica;

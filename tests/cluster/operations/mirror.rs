@@ -20,6 +20,7 @@ use crate::copying::rdb::server::{Program, Server};
 use crate::copying::rdb::{TIMEOUT, connect};
 use crate::mesh::{Mesh, Plan, binary, until};
 use crate::number_from_environment;
+use crate::support::background_threads::BackgroundThreads;
 
 /// Writes to the collections that [`fill`] has made large, in the form of [`COMMON`].
 const LARGE: &str = "
@@ -175,6 +176,53 @@ fn mirrors_of_a_busy_mesh_end_with_no_difference_after_their_restart() {
 #[ignore = "weekly: make test-weekly"]
 fn mirrors_of_a_busy_mesh_end_with_no_difference_after_a_node_is_killed_on_each_side() {
     mirrors_end_with_no_difference(3, number_from_environment("KEYVAL_KEYS", 200_000) as usize, 3_000);
+}
+
+#[test]
+fn a_target_has_whole_transfers_at_all_times_and_after_the_source_is_killed() {
+    const ACCOUNTS: usize = 64;
+    const STATES: usize = 4;
+    for spread in ["auto", "always"] {
+        let mut source = Mesh::of(Plan::of(3, 2).with_spread(spread).without_learning());
+        source.until_settled(0, TIMEOUT);
+        let target = start_mesh(1);
+        let (at, to) = (source.nodes[0].client.clone(), &target.nodes[0].client);
+        let tool = follow(&at, to, &[]);
+        let (transfers, stop) = BackgroundThreads::start();
+        let tellers = [0, 1, 2].map(|node| {
+            let (mut client, stop) = (connect(&source.nodes[node].client), stop.clone());
+            let mut random = ChaCha8Rng::seed_from_u64(node as u64);
+            thread::spawn(move || {
+                let script = "redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1])";
+                while !stop.is_set() {
+                    let [from, to] = [(); 2].map(|()| format!("account:{}", random.gen_range(0..ACCOUNTS)));
+                    if client.ask(&["EVAL", script, "2", &from, &to, &random.gen_range(1..1_000).to_string()]).is_err()
+                    {
+                        break;
+                    }
+                }
+            })
+        });
+        let mut reader = connect(to);
+        let mut whole_balances = || {
+            let accounts: Vec<String> = (0..ACCOUNTS).map(|number| format!("account:{number}")).collect();
+            let arguments: Vec<&str> = std::iter::once("MGET").chain(accounts.iter().map(String::as_str)).collect();
+            let Reply::Array(values) = reader.ask(&arguments).unwrap() else { panic!("MGET replies with an array") };
+            let number = |value| if let Reply::Bulk(text) = value { keyval_resp::integer(&text).unwrap() } else { 0 };
+            let balances: Vec<i64> = values.into_iter().map(number).collect();
+            assert_eq!(balances.iter().sum::<i64>(), 0, "{spread}: {balances:?}");
+            balances
+        };
+        for _ in 0..STATES {
+            let before = whole_balances();
+            until("the target advances", TIMEOUT, || whole_balances() != before);
+        }
+        source.kill_all();
+        drop((transfers, tool));
+        tellers.into_iter().for_each(|teller| teller.join().unwrap());
+        assert_eq!(mirror(&at, to, &["--promote"]).succeeds().last()["consistent"], true);
+        whole_balances();
+    }
 }
 
 #[test]

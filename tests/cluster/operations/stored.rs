@@ -149,12 +149,13 @@ fn a_mirror_continues_from_a_stored_checkpoint() {
 }
 
 #[test]
-fn promoting_a_target_reports_the_time_of_its_stored_checkpoint() {
+fn promoting_a_target_reports_the_time_of_its_stored_checkpoint_which_is_of_no_one_instant() {
     for fixture in FIXTURES {
         let target = start_mirror_target(fixture);
         let to = &target.nodes[0].client;
-        let expected = json!({ "complete": true, "as_of_ms": recorded(target.folder(), "as-of.json") });
-        assert_eq!(keyval(&["mirror", "--promote", "--json", "--to", to]), expected);
+        let as_of_ms = recorded(target.folder(), "as-of.json");
+        let tool = Tool::spawn(&["mirror", "--promote", "--json", "--to", to], &[]).fails_with("different instants");
+        assert_eq!(tool.last(), json!({ "complete": true, "consistent": false, "as_of_ms": as_of_ms }));
         expect(&mut connect(to, 0), &[("DBSIZE", "2"), ("GET name", "db0")]);
     }
 }

@@ -1,11 +1,11 @@
 //! Flushes between three brokers. A session of `CLIENT` has had `HEAD` publish to a subscriber on `THIRD`.
 
 use bytes::Bytes;
-use keyval_messages::pubsub::{Announcement, Publication};
+use keyval_messages::pubsub::{Announcement, Publication, Topic};
 use keyval_types::Incarnation;
 
 use super::*;
-use crate::{Mesh, Push};
+use crate::Mesh;
 
 const PATIENCE: Duration = Duration::from_secs(2);
 const CLIENT: NodeId = NodeId(0);
@@ -26,7 +26,7 @@ struct Network {
 }
 
 fn mesh(up: &[NodeId]) -> Mesh {
-    Mesh { is_enabled: true, up: up.iter().copied().collect(), patience: PATIENCE }
+    Mesh { is_enabled: true, up: up.iter().copied().collect(), alive: BTreeMap::new(), patience: PATIENCE }
 }
 
 fn publication() -> Publication {
@@ -35,7 +35,7 @@ fn publication() -> Publication {
 
 impl Network {
     fn new(subscribers: &[NodeId]) -> Self {
-        let (brokers, in_transit, steps) = (ALL.map(Broker::new), Vec::new(), Vec::new());
+        let (brokers, in_transit, steps) = (ALL.map(|node| Broker::new(node, Incarnation(1))), Vec::new(), Vec::new());
         let mut network = Self { now: Instant(1), brokers, in_transit, stalled: None, steps, received: 0 };
         for node in ALL {
             network.at(node, |broker, now, effects| broker.set_mesh(now, mesh(&ALL), effects));
@@ -64,7 +64,8 @@ impl Network {
         let result = act(&mut self.brokers[node.0 as usize], self.now, &mut effects);
         for effect in effects {
             match effect {
-                Effect::Push(_, push) => self.received += usize::from(matches!(push, Push::Message(..))),
+                Effect::PushToAll(clients, _) => self.received += clients.len(),
+                Effect::Push(..) | Effect::Disconnect(_) => {}
                 Effect::Request(to, message) | Effect::Respond(to, message) => {
                     if let BrokerMessage::Flush(step) = &message {
                         self.steps.push(*step);

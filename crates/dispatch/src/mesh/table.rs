@@ -148,7 +148,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             name: "mesh|log",
             arity: -3,
             since: "0.4.0",
-            summary: "Returns the recent writes of all shards, or their positions at one instant.",
+            summary: "Returns the recent writes of all shards, or their positions or changed keys at one instant.",
             ..REVEALING
         },
         Spec {

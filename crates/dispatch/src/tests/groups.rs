@@ -79,27 +79,19 @@ fn commands_on_all_keys_cover_the_groups_and_carry_the_version() {
 }
 
 #[test]
-fn while_keys_move_what_must_see_each_once_is_a_transaction() {
-    for text in ["DBSIZE", "FLUSHDB", "FLUSHALL"] {
-        assert_eq!(targets(RuleState::Leaving, text, Reach::Mesh), [spanning()], "{text}");
+fn a_command_on_all_keys_is_a_transaction_once_its_probes_are_answered() {
+    for text in ["DBSIZE", "FLUSHDB", "FLUSHALL", "KEYS *"] {
+        let Ok(Plan::Walk(mut walk)) = plan_with(RuleState::Leaving, text, Reach::Mesh) else { panic!("a walk") };
+        let Step::Send(probes) = walk.begin(0) else { panic!("{text} has no probes") };
+        assert!(probes.iter().all(|probe| !probe.write && !probe.is_spanning()), "{text}");
+        let failed = walk.clone().advance(vec![errors::try_again(); probes.len()]);
+        assert_eq!(failed, Step::Reply(errors::try_again()));
+        let Step::Send(requests) = walk.advance(vec![Reply::Integer(1); probes.len()]) else { panic!("{text}") };
+        assert_eq!(requests.iter().map(|request| request.to.id()).collect::<Vec<_>>(), [spanning()], "{text}");
+        assert_eq!(walk.advance(vec![Reply::ok()]), Step::Reply(Reply::ok()));
     }
     assert_eq!(plan_with(RuleState::Leaving, "FLUSHDB SOON", Reach::Mesh), Err(errors::syntax()));
     assert_eq!(targets(RuleState::Leaving, "DBSIZE", Reach::Node(&[RangeId(3)])), [spanning()]);
-}
-
-#[test]
-fn while_keys_move_keys_scans_the_sources_first_and_returns_each_key_once() {
-    let Ok(Plan::Walk(mut walk)) = plan_with(RuleState::Leaving, "KEYS *", Reach::Mesh) else { panic!("a walk") };
-    let page = Reply::Array(vec![Reply::text("0"), Reply::Array(vec![Reply::text("q:a")])]);
-    let mut rounds = Vec::new();
-    let mut step = walk.begin(0);
-    while let Step::Send(requests) = step {
-        rounds.push(requests.iter().map(|request| request.to.id()).collect::<Vec<_>>());
-        step = walk.advance(vec![page.clone(); requests.len()]);
-    }
-    assert!(matches!(step, Step::Reply(Reply::Array(keys)) if keys == [Reply::text("q:a")]));
-    let [first, sharded @ .., last] = &rounds[..] else { panic!("{rounds:?}") };
-    assert_eq!((&first[..], sharded.concat().len(), &last[..]), (&[queue()][..], RANGES, &[queue()][..]));
 }
 
 #[test]

@@ -13,7 +13,7 @@ const LAYERS: &[&str] = &[
     // What the families share.
     "help", "modules", "fan_out", "permissions", "clearance",
     // Routing.
-    "runs", "own_slots", "merge", "slot_walk", "scan_walk", "key_walk", "plan", "database",
+    "runs", "own_slots", "merge", "slot_walk", "scan_walk", "atomic", "key_walk", "plan", "database",
     // The command families.
     "blocking", "cluster", "topology", "discovery", "pubsub", "client_filter", "client_list", "client_control", "connection",
     "server", "info",

@@ -48,6 +48,6 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         work: DataWork::new(Route::Every(Join::Sum), dbsize),
         ..DataCommand::DEFAULTS
     },
-    DataCommand { name: "flushall", summary: "Deletes the keys of all databases. Not atomic.", ..FLUSH },
+    DataCommand { name: "flushall", summary: "Deletes the keys of all databases.", ..FLUSH },
     DataCommand { name: "flushdb", summary: "Deletes the keys of the selected database.", ..FLUSH },
 ];

@@ -1,9 +1,14 @@
 //! `PUBLISH` and `SPUBLISH` inside a transaction or script. Elsewhere the session hands them to its node's broker.
 
+use keyval_messages::pubsub::{Addressee, Publication, WritePosition};
+
 use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn};
 
 /// Knows the subscribers of the mesh.
 pub trait Audience: std::fmt::Debug + Send + Sync {
+    /// The nodes for which the replicas must keep the messages of a write.
+    fn addressees(&self, write: WritePosition, messages: &[Publication]) -> Vec<Addressee>;
+
     /// How many subscribers a message to a channel would reach.
     fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize;
 }
@@ -46,6 +51,10 @@ mod tests {
     struct OneForEachByte;
 
     impl Audience for OneForEachByte {
+        fn addressees(&self, _: WritePosition, _: &[Publication]) -> Vec<Addressee> {
+            Vec::new()
+        }
+
         fn receivers(&self, _: bool, channel: &[u8]) -> usize {
             channel.len()
         }

@@ -40,6 +40,8 @@ pub(super) struct WholeCommand {
     pause: Duration,
     /// Some range may have applied the write.
     has_applied: bool,
+    /// Whether the attempt writes in several requests.
+    writes_in_parts: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +86,7 @@ impl Batch {
             repeated_since: None,
             pause: FIRST_PAUSE,
             has_applied: false,
+            writes_in_parts: false,
         }));
         let write = spec.writes().then_some(Precedence::Value);
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
@@ -119,7 +122,9 @@ impl Batch {
     }
 
     fn attempt_whole(&mut self, plan: Plan) {
-        let WholeCommand { place, first_stage, seed, .. } = **self.whole.as_ref().expect("the command was added");
+        let whole = self.whole.as_mut().expect("the command was added");
+        whole.writes_in_parts = whole.spec.writes() && !matches!(&plan, Plan::Walk(walk) if walk.is_atomic());
+        let WholeCommand { place, first_stage, seed, .. } = **whole;
         let state = match plan {
             Plan::One(request) => {
                 let stage = self.stages.stage_of(access_of(&request)).max(first_stage);
@@ -141,7 +146,7 @@ impl Batch {
             Response::Reply(reply) => matches!(reply, Reply::Error(_)) && !is_uncertain(reply),
             Response::Rejected(_) => true,
         };
-        whole.has_applied |= whole.spec.writes() && !is_refusal;
+        whole.has_applied |= whole.writes_in_parts && !is_refusal;
         if needs_new_plan(&reply) {
             // This error ends the attempt, whose result is dropped. Unlike `TRYAGAIN`, it does not count as a failed write.
             (whole.phase, reply) = (Phase::Refused, Reply::error("ERR the key groups have changed").into());
@@ -195,6 +200,10 @@ mod tests {
         Planning { planner, reach: Reach::Mesh, runs: Runs::NONE }
     }
 
+    fn counts(ranges: usize) -> Vec<Response> {
+        vec![Reply::Integer(1).into(); ranges]
+    }
+
     fn add(batch: &mut Batch, line: &'static str, table: Option<&GroupTable>) {
         let arguments: CommandArgsVec = line.split(' ').map(Bytes::from).collect();
         let command = (resolve(&arguments).expect("a command"), arguments);
@@ -219,10 +228,12 @@ mod tests {
     fn a_flush_that_meets_the_first_group_is_repeated_as_a_transaction_before_any_later_command() {
         let mut batch = Batch::new(Ordering::Strict);
         add(&mut batch, "FLUSHDB", None);
-        answer(&mut batch, vec![Reply::ok().into(), Rejection::Stale.into()]);
+        let probes = answer(&mut batch, vec![Reply::Integer(1).into(), Rejection::Stale.into()]);
+        assert!(probes.iter().all(|probe| !probe.write));
         assert!(written(&mut batch).is_empty() && batch.is_sealed() && batch.failure.is_none());
         assert_eq!((batch.take_pause(), batch.take_pause()), (Some(FIRST_PAUSE), None));
         batch.replan(planning(Some(&table(RuleState::Joining))), Instant(0), PARK);
+        answer(&mut batch, counts(3));
         assert_eq!(answer(&mut batch, vec![Reply::ok().into()])[0].to, Address::Coordinator(Database::ZERO));
         assert_eq!((written(&mut batch).as_str(), batch.held(), batch.is_sealed()), ("+OK\r\n", 0, false));
     }
@@ -237,18 +248,25 @@ mod tests {
         batch.replan(planning(Some(&table(RuleState::Settled))), Instant(0), PARK);
         let requests = answer(&mut batch, vec![page(vec![Reply::text("a")]), page(Vec::new()), page(Vec::new())]);
         assert!(requests.iter().all(|request| request.groups == 1));
+        answer(&mut batch, vec![Reply::Array(vec![Reply::text("a")]).into()]);
         assert_eq!(written(&mut batch), "*1\r\n$1\r\na\r\n");
     }
 
     #[test]
     fn a_flush_that_stays_stale_is_uncertain_if_a_range_has_applied_it() {
-        for (first, code) in [(Reply::ok().into(), "-UNCERTAIN"), (Rejection::Stale.into(), "-TRYAGAIN")] {
+        let on_cluster_port = Planning { reach: Reach::Node(&[RangeId(0), RangeId(1)]), ..planning(None) };
+        for (planning, first, code) in [
+            (on_cluster_port, Reply::ok().into(), "-UNCERTAIN"),
+            (on_cluster_port, Rejection::Stale.into(), "-TRYAGAIN"),
+            (planning(None), Reply::Integer(1).into(), "-TRYAGAIN"),
+        ] {
             let mut batch = Batch::new(Ordering::Causal);
-            add(&mut batch, "FLUSHDB", None);
+            let arguments: CommandArgsVec = [Bytes::from("FLUSHDB")].into_iter().collect();
+            batch.add_whole(Protocol::Resp2, (resolve(&arguments).unwrap(), arguments), planning, 0).unwrap();
             for (reply, now) in [(first, Instant(0)), (Rejection::Stale.into(), Instant(0) + PARK)] {
                 answer(&mut batch, vec![reply, Rejection::Stale.into()]);
                 assert!(batch.take_pause().is_some());
-                batch.replan(planning(None), now, PARK);
+                batch.replan(planning, now, PARK);
             }
             assert!(written(&mut batch).starts_with(code) && batch.is_done());
         }
@@ -266,7 +284,8 @@ mod tests {
         );
         add(&mut batch, "DBSIZE", Some(&table(RuleState::Settled)));
         answer(&mut batch, vec![Reply::ok().into()]);
-        answer(&mut batch, vec![Reply::Integer(1).into(); 3]);
+        answer(&mut batch, counts(3));
+        answer(&mut batch, vec![Reply::Integer(3).into()]);
         assert_eq!(written(&mut batch), "+OK\r\n:3\r\n");
     }
 }

@@ -97,6 +97,21 @@ impl ReplyLog {
         ReplyEntry::read(&self.text[offset..]).map(|(entry, _)| entry.reply)
     }
 
+    /// All entries, in the order of their sequences.
+    pub(super) fn entries(&self) -> impl Iterator<Item = ReplyEntry<'_>> {
+        entries(&self.text).map(|(entry, _)| entry)
+    }
+
+    /// The highest number of each sender that is not kept.
+    pub(super) fn floors(&self) -> &BTreeMap<Sender, u64> {
+        &self.floors
+    }
+
+    /// Treats an entry as evicted at once.
+    pub(super) fn skip(&mut self, entry: &ReplyEntry<'_>) {
+        raise_floor(&mut self.floors, entry);
+    }
+
     /// Whether the entry of a command may have been evicted.
     pub(super) fn is_at_or_below_floor(&self, sender: &Sender, number: u64) -> bool {
         self.floors.get(sender).is_some_and(|floor| number <= *floor)

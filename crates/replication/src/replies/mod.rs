@@ -8,11 +8,12 @@
 //! - An entry that the bound evicts leaves a *floor*. A command at or below the floor that may have run does not run.
 //!
 //! `log` holds the entries of one shard, `senders` the marks, and `budget` the bound. `admission` decides whether a command runs.
-//! With `tail`, the client's node takes a reply from its own replica.
+//! `messages` keeps what a write has published in the same way.
 
 mod admission;
 mod budget;
 mod log;
+mod messages;
 pub mod rejections;
 mod senders;
 
@@ -201,6 +202,6 @@ fn restore(stored: StoredReply<'_>) -> Option<Response> {
         StoredReply::Integer(integer) => Reply::Integer(integer).into(),
         StoredReply::Bulk(bytes) => Reply::Bulk(Bytes::copy_from_slice(bytes)).into(),
         StoredReply::Cbor(bytes) => rejections::decode_response(codec::decode(bytes).ok()?),
-        StoredReply::TooLarge | StoredReply::Floor => return None,
+        StoredReply::TooLarge | StoredReply::Floor | StoredReply::Messages(_) => return None,
     })
 }

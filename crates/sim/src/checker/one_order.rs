@@ -11,10 +11,23 @@ pub(crate) const KEYS: usize = 4;
 /// The value of each key. Zero stands for a missing key.
 type Values = [u32; KEYS];
 
+/// The keys that a command concerns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// The value of the key with this index.
+    Key(usize),
+    /// Which keys exist, as one bit for each.
+    Names,
+    /// How many keys exist.
+    Count,
+    /// All keys, which get the value that the command stores.
+    All,
+}
+
 /// A command that has taken effect, or may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Step {
-    pub key: usize,
+    pub subject: Subject,
     /// The value that the command has found, if its reply tells.
     pub found: Option<u32>,
     /// The value that it stores.
@@ -30,11 +43,19 @@ pub(crate) struct Step {
 impl Step {
     /// None if the reply contradicts these values.
     fn apply(self, mut values: Values) -> Option<Values> {
-        let value = &mut values[self.key];
-        if self.found.is_some_and(|found| found != *value) {
+        let existing = (0..KEYS).filter(|key| values[*key] != 0);
+        let (present, changed) = match self.subject {
+            Subject::Key(key) => (values[key], key..key + 1),
+            Subject::Names => (existing.map(|key| 1 << key).sum(), 0..0),
+            Subject::Count => (existing.count() as u32, 0..0),
+            Subject::All => (0, 0..KEYS),
+        };
+        if self.found.is_some_and(|found| found != present) {
             return None;
         }
-        *value = self.stores.filter(|_| !self.needs_absence || *value == 0).unwrap_or(*value);
+        if let Some(stored) = self.stores.filter(|_| !self.needs_absence || present == 0) {
+            values[changed].fill(stored);
+        }
         Some(values)
     }
 }
@@ -65,15 +86,21 @@ pub(crate) fn check_one_order(pipelines: &[Vec<Step>]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    const STEP: Step =
-        Step { key: 0, found: None, stores: None, needs_absence: false, start: Time(0), end: Some(Time(9)) };
+    const STEP: Step = Step {
+        subject: Subject::All,
+        found: None,
+        stores: None,
+        needs_absence: false,
+        start: Time(0),
+        end: Some(Time(9)),
+    };
 
     fn set(key: usize) -> Step {
-        Step { key, stores: Some(1), ..STEP }
+        Step { subject: Subject::Key(key), stores: Some(1), ..STEP }
     }
 
     fn get(key: usize, found: u32) -> Step {
-        Step { key, found: Some(found), ..STEP }
+        Step { subject: Subject::Key(key), found: Some(found), ..STEP }
     }
 
     #[test]
@@ -81,6 +108,17 @@ mod tests {
         let holds =
             |version, data| check_one_order(&[vec![set(0), set(1)], vec![get(1, version), get(0, data)]]).is_ok();
         assert_eq!([holds(0, 0), holds(0, 1), holds(1, 1), holds(1, 0)], [true, true, true, false]);
+    }
+
+    #[test]
+    fn a_listing_a_count_and_a_flush_concern_all_keys_at_one_instant() {
+        let all = |subject, found| Step { subject, found: Some(found), ..STEP };
+        let sees = |step| check_one_order(&[vec![set(0), set(1)], vec![step]]).is_ok();
+        assert_eq!([0, 1, 2, 3].map(|names| sees(all(Subject::Names, names))), [true, true, false, true]);
+        assert_eq!([2, 3].map(|count| sees(all(Subject::Count, count))), [true, false]);
+        let flush = Step { stores: Some(0), ..STEP };
+        let holds = |names| check_one_order(&[vec![set(0), set(1), all(Subject::Names, names)], vec![flush]]).is_ok();
+        assert_eq!([0, 1, 2, 3].map(holds), [true, false, true, true]);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::ownership::{Chain, MeshSettings, NodeDescriptor};
-use keyval_messages::pubsub::Announcement;
+use keyval_messages::pubsub::{Announcement, Publication};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_messages::status::Verification;
@@ -131,6 +131,10 @@ pub(crate) enum Output {
     Read(RangeId, Arc<Chain>),
     /// A store sends out the pub/sub messages and keyspace notifications that writes to this range caused, under this chain.
     Announced(RangeId, Arc<Chain>, Vec<Announcement>),
+    /// The subscriber with this id receives a message.
+    Delivered(u64, Publication),
+    /// The node closes the connection of the subscriber with this id.
+    Disconnected(u64),
     /// The node reports an event for operators, such as an election.
     Note(Event),
     /// The node publishes the mesh's replicated event history, as far as it has applied it.

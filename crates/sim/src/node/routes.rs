@@ -64,6 +64,7 @@ impl Node {
             }
             store::Effect::Archive { number, records, .. } => out.push(Output::Archive(worker, number, records)),
             store::Effect::Announce(range, announcements) => {
+                self.pubsub.with(out, |broker, effects| broker.announce(&announcements, effects));
                 let chain = self.stores[worker].chain(range).cloned();
                 out.extend(chain.map(|chain| Output::Announced(range, chain, announcements)));
             }

@@ -43,6 +43,8 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         Resent | ReplyNotReplicated | RepliesNotCopied | LowWaterEarly | ReadNotNumbered | ReadBeforeResend => {
             has_focus(Focus::Pipelines)
         }
+        ShardsApart => plan.flushes_database() && starts_spread,
+        MessagesNotRepeated | FramesNotResent => plan.announces && !plan.upgrades,
         StageSkipped | ShardOvertakes | FailureForgotten => {
             plan.has_pipelines && plan.database == Database::ZERO && starts_spread
         }

@@ -30,6 +30,7 @@ mod settings;
 mod sickness;
 mod targeted;
 mod transactions;
+mod whole_database;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -222,6 +223,7 @@ fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options
     }
     if world.checkers.violation().is_none() {
         recovery::run_quiet_phase(world, nemesis);
+        world.check_subscribers();
     }
     if world.checkers.violation().is_none() && spans {
         // Only one run in four also waits until the transactions' commit decisions are deleted, because that takes long.
@@ -235,6 +237,9 @@ fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options
     }
     if let Some(change) = plan.planned_change.filter(|_| world.checkers.violation().is_none()) {
         planned::run_episode(world, nemesis, change);
+    }
+    if plan.flushes_database() && world.checkers.violation().is_none() {
+        whole_database::run_episode(world, nemesis);
     }
     let now = world.now();
     world.checkers.finish(now);

@@ -173,6 +173,11 @@ fn sicknesses(seed: u64) -> [Sickness; 2] {
 }
 
 impl Plan {
+    /// Whether the run ends with the episode of `whole_database`. The checks of key groups would take its flushes for a loss.
+    pub(super) fn flushes_database(&self) -> bool {
+        self.has_pipelines && !self.has_groups && self.database == Database::ZERO
+    }
+
     /// The plan of a seed. With `forces_pressure`, it is a mixed run under memory pressure.
     pub(super) fn draw(seed: u64, options: &Options, forces_pressure: bool) -> Self {
         let mixed = Self::mixed(seed, options, forces_pressure);
@@ -260,7 +265,7 @@ impl Plan {
             has_pressure: false,
             has_tellers: focus == Focus::Transactions,
             spans_ranges: focus == Focus::Transactions,
-            announces: false,
+            announces: self.announces && matches!(focus, Focus::Failover | Focus::Transfers | Focus::Pipelines),
             has_job_queue: match focus {
                 Focus::Pipelines => true,
                 Focus::Transactions => self.has_job_queue,

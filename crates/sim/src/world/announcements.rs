@@ -30,8 +30,12 @@ impl World {
     }
 
     pub(super) fn on_announced(&mut self, range: RangeId, chain: &Chain, announcements: &[Announcement]) {
-        for announcement in announcements {
-            let Announcement::Published(Publication { channel, message, .. }) = announcement else { continue };
+        let messages = announcements.iter().flat_map(|announcement| match announcement {
+            Announcement::Published(message) => std::slice::from_ref(message),
+            Announcement::Written(_, messages) => messages,
+            _ => &[],
+        });
+        for Publication { channel, message, .. } in messages {
             self.check_notification(channel, message);
             self.check_eviction(range, channel, message);
             // The checker follows the counter within one range, and pinning moves it to another.

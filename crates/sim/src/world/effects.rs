@@ -99,6 +99,8 @@ impl World {
                 Output::Executed(range, chain) => self.on_executed(host, range, &chain),
                 Output::Read(range, chain) => self.on_read(host, range, &chain),
                 Output::Announced(range, chain, all) => self.on_announced(range, &chain, &all),
+                Output::Delivered(client, message) => self.on_delivered(client, &message),
+                Output::Disconnected(client) => self.on_subscriber_disconnected(client),
                 Output::Note(event) => self.on_note(host, event),
                 Output::History(history) => self.on_history(host, history),
                 Output::Say(text) => {

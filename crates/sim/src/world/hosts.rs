@@ -239,6 +239,9 @@ impl World {
         let mut process = Node::start_at(place.feature_level, duties, setup, known, &archived, now, &mut out);
         process.describe_archive(&replay.copies, intact_since);
         process.upkeep = upkeep;
+        if self.subscribers.are_used {
+            process.enable_pubsub(now, &mut out);
+        }
         place.node = Some(process);
         place.ended = None;
         let process = place.process;

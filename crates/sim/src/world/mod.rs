@@ -27,6 +27,7 @@ mod rounds;
 mod search;
 mod shards;
 mod slow_disks;
+mod subscribers;
 mod tellers;
 mod watch;
 mod watch_requests;
@@ -113,6 +114,8 @@ pub struct World {
     round: rounds::Round,
     /// The workloads that check exactly-once and the order within pipelines.
     pipelines: pipelines::Pipelines,
+    /// The clients that subscribe to the ledger's messages.
+    subscribers: subscribers::Subscribers,
     /// The operator of key groups, and the checks of their moves.
     groups: groups::Groups,
     /// When a head is next told to follow its clients to a random node. None if the run does not do that.
@@ -201,6 +204,7 @@ impl World {
             seamless: BTreeMap::new(),
             durability: durability::Durability::default(),
             shards: shards::ShardHistory::default(),
+            subscribers: subscribers::Subscribers::default(),
             joins: copies::Joins::default(),
             sick: repairs::SickNode::default(),
             orphaned_archives: Vec::new(),

@@ -81,7 +81,7 @@ impl World {
         !self.pipelines.rounds.is_empty()
     }
 
-    /// The counts for a run's report. All names begin with `pipeline_`.
+    /// The counts for a run's report. All names begin with `pipeline_` or `subscriber_`.
     pub(crate) fn pipeline_counts(&self) -> BTreeMap<&'static str, u64> {
         let mut counts = self.pipelines.counts.clone();
         self.places.iter().filter_map(|place| place.node.as_ref()).for_each(|node| node.routes.add_to(&mut counts));
@@ -132,6 +132,20 @@ impl World {
         let mut round = SharedKeys::draw(id, target, &mut self.random);
         self.untag_sometimes(&mut round, target);
         self.start_round_at(home, id, Box::new(round));
+    }
+
+    /// Starts a round that also counts and flushes the database, which must be empty and have no other writer.
+    pub(crate) fn start_whole_database_round(&mut self) {
+        let Some(home) = self.random_process(None) else { return };
+        let id = self.next_id();
+        let round = SharedKeys::draw(id, None, &mut self.random).alone();
+        self.start_round_at(home, id, Box::new(round));
+    }
+
+    /// How many commands of the rounds have ended without a known outcome.
+    pub(crate) fn unknown_outcomes(&self) -> u64 {
+        let names = ["pipeline_commands_uncertain", "pipeline_commands_lost"];
+        names.iter().filter_map(|name| self.pipelines.counts.get(name)).sum()
     }
 
     /// Starts a round that checks exactly-once. With `target`, its writes go from `home` to the slot of that hash tag.
@@ -247,7 +261,7 @@ impl World {
         hosts.choose(&mut self.random)
     }
 
-    fn count(&mut self, name: &'static str) {
+    pub(super) fn count(&mut self, name: &'static str) {
         *self.pipelines.counts.entry(name).or_default() += 1;
     }
 }

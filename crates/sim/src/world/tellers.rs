@@ -246,6 +246,7 @@ impl World {
         let Teller { methods, spans, read_back, .. } = self.tellers[index];
         if methods.contains(&Method::Announced) {
             self.turn_notifications_on();
+            self.tend_subscribers();
         }
         let at = Host(self.random.gen_range(0..self.places.len()));
         let preferred = read_back.map_or_else(|| self.crowded_host(), |list| self.head_of_list(list));

@@ -1,4 +1,4 @@
-//! Answers the requests of a continuous backup for a whole shard, without a range's queue.
+//! Answers the requests of a continuous backup or a mirror for a whole shard, without a range's queue.
 
 use keyval_engine::commands::errors;
 use keyval_messages::client::Reply;
@@ -19,6 +19,10 @@ impl Store {
         let reply = match codec::decode(&pending.request.contents()[0]) {
             Ok(LogRequest::Read(cursors)) => Reply::bulk(codec::encode(&home.replication.read_log(&cursors, &ctx))),
             Ok(LogRequest::Mark { holds }) => Reply::bulk(codec::encode(&home.replication.mark_log(holds, &ctx))),
+            Ok(LogRequest::Drain) => {
+                home.replication.followers().drain(now.instant);
+                Reply::bulk(codec::encode(&home.executor.prepared_in(|_| true).next().is_none()))
+            }
             Err(_) => errors::syntax(),
         };
         home.executor.reply_when_clean(&home.replication, pending.reply_to, reply, &mut ctx);

@@ -5,6 +5,7 @@
 //! | `source` | The id of the source mesh |
 //! | `batch` | The number of the last transaction, a colon, and the random id of the process that sent it |
 //! | `as_of_ms` | The target has all writes that the source acknowledged before this Unix time. Zero until the first copy is complete. |
+//! | `consistent` | 1 if the target's keys are those of the source at one instant. Release 0.7.0 has no such field. |
 //! | `unconfirmed` | In CBOR, the keys that a process which continues must copy again |
 //! | The number of a range | Its [`SavedRange`] in CBOR |
 
@@ -34,6 +35,7 @@ const OWN_PREFIX: &str = "keyval-mirror:{";
 pub const SOURCE: &str = "source";
 pub const BATCH: &str = "batch";
 pub const AS_OF: &str = "as_of_ms";
+pub const CONSISTENT: &str = "consistent";
 const UNCONFIRMED: &str = "unconfirmed";
 
 /// A field of the hash, and its value.
@@ -54,6 +56,7 @@ pub struct Checkpoint {
     pub source: String,
     pub batch: String,
     pub as_of_ms: u64,
+    pub is_consistent: bool,
     pub unconfirmed: Keys,
     pub ranges: BTreeMap<RangeId, SavedRange>,
 }
@@ -69,6 +72,7 @@ impl Checkpoint {
                 SOURCE => checkpoint.source = text()?.to_owned(),
                 BATCH => checkpoint.batch = text()?.to_owned(),
                 AS_OF => checkpoint.as_of_ms = text()?.parse().ok()?,
+                CONSISTENT => checkpoint.is_consistent = value == "1",
                 UNCONFIRMED => checkpoint.unconfirmed = codec::decode(value).ok()?,
                 range => _ = checkpoint.ranges.insert(RangeId(range.parse().ok()?), codec::decode(value).ok()?),
             }
@@ -83,6 +87,10 @@ pub fn source_field(mesh: &str) -> Field {
 
 pub fn as_of_field(as_of_ms: u64) -> Field {
     (AS_OF.into(), as_of_ms.to_string().into_bytes())
+}
+
+pub fn consistent_field(is_consistent: bool) -> Field {
+    (CONSISTENT.into(), if is_consistent { "1" } else { "0" }.into())
 }
 
 pub fn unconfirmed_field(keys: &Keys) -> Field {
@@ -102,4 +110,18 @@ pub fn staging_key(range: RangeId, key: &[u8]) -> Bytes {
 /// Whether a key belongs to a mirror. Such keys are neither copied nor compared.
 pub fn is_own_key(key: &[u8]) -> bool {
     key.starts_with(OWN_PREFIX.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_checkpoint_that_says_so_is_consistent() {
+        let fields =
+            ["source", "mesh", "batch", "7:00ab", "as_of_ms", "1700000000000", "consistent", "1"].map(Bytes::from);
+        assert!(Checkpoint::parse(&fields).unwrap().is_consistent);
+        assert!(!Checkpoint::parse(&fields[..6]).unwrap().is_consistent);
+        assert_eq!(consistent_field(true), ("consistent".to_owned(), b"1".to_vec()));
+    }
 }

@@ -1,4 +1,5 @@
-//! The rounds of a mirror. Each asks all heads for their last write, reads the ranges that have changed, and writes the edits.
+//! The rounds of a mirror. Each asks all heads for their last write, and reads the ranges that have changed. It then reads
+//! the latest changes of all ranges at a cut, and writes the edits.
 //!
 //! A round ends before the next begins, so a later round never reads an older state. Within a round the ranges are read in no order,
 //! which matters only for a key that moves to or from a key group:
@@ -6,7 +7,7 @@
 //! - A range that does not have such a key reports it as elsewhere. It is deleted only if the source as a whole lacks it.
 //! - If two ranges report a state of the same key, both are asked for it again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,15 +16,17 @@ use keyval_engine::keyspace::updates::{Response, Update};
 use keyval_engine::rdb;
 use keyval_messages::client::Reply;
 use keyval_os::clock::wall_ms;
+use keyval_os::output::complain;
 use keyval_types::{Database, RangeId, Stamp};
 
 use super::checkpoint::{self, Checkpoint, Keys, SavedRange, is_own_key};
-use super::edit::{Basis, Dialect, Edit};
+use super::cuts::{CutSchedule, Unwritten};
+use super::edit::{Basis, Dialect};
 use super::kept::{self, MAX_KEPT_BYTES};
 use super::range::Range;
 use super::repair::{self, Repair};
-use super::server::{NOTICE_INTERVAL, RETRY_PAUSE, Server};
-use super::source::{Source, upstream};
+use super::server::{NOTICE_INTERVAL, RETRY_PAUSE, Server, Side};
+use super::source::{Source, decode, upstream};
 use super::sweep::{Schedule, Sweep};
 use super::target::{Doubt, Target};
 use super::verify::{self, Extent};
@@ -80,6 +83,10 @@ pub struct Follower<'a> {
     listed_ms: u64,
     /// The Unix time up to which the target has all writes. Zero until the first copy is complete.
     as_of_ms: u64,
+    /// Whether the target has the source's keys of one instant.
+    is_consistent: bool,
+    unwritten: Unwritten,
+    cuts: CutSchedule,
     /// As the checkpoint has them.
     unconfirmed: Keys,
     refusals: BTreeMap<(RangeId, Bytes), u32>,
@@ -128,6 +135,9 @@ impl<'a> Follower<'a> {
             schedule: Schedule::default(),
             listed_ms: 0,
             as_of_ms: 0,
+            is_consistent: false,
+            unwritten: Unwritten::default(),
+            cuts: CutSchedule::new(),
             unconfirmed: Keys::new(),
             refusals: BTreeMap::new(),
             libraries: None,
@@ -183,6 +193,8 @@ impl<'a> Follower<'a> {
                 self.watch.set_resumed();
             }
             self.as_of_ms = resumed.as_ref().map_or(0, |saved| saved.as_of_ms);
+            self.is_consistent = resumed.as_ref().is_some_and(|saved| saved.is_consistent);
+            self.unwritten = Unwritten::default();
             self.unconfirmed = resumed.as_ref().map_or_else(Keys::new, |saved| saved.unconfirmed.clone());
             (self.listed_ms, self.resumed, self.sweep, self.libraries) = (self.as_of_ms, resumed, None, None);
             self.ranges.clear();
@@ -230,6 +242,7 @@ impl<'a> Follower<'a> {
     /// Takes the next keys of `--repair`, once the earlier ones are copied.
     fn continue_repairs(&mut self) -> Result<()> {
         if self.ranges.is_empty()
+            || !self.repairs.is_empty() && !self.unwritten.edits.is_empty()
             || self.repairs.iter().any(|it| self.ranges[usize::from(it.range.0)].is_wanted(&it.key))
         {
             return Ok(());
@@ -314,24 +327,85 @@ impl<'a> Follower<'a> {
             heads = self.tolerate(listed)?.unwrap_or_default();
             self.add_ranges(heads.len(), time_ms);
         }
-        if self.ranges.is_empty() {
+        // A source that is about to be lost must not cost the target its consistent state.
+        if self.ranges.is_empty() || self.trouble.is_some() && self.unwritten.is_large() {
             return Ok(());
         }
+        // If no range has changed between its last read and the listing, those reads are a cut.
+        let was_at_cut = self.is_at(&heads) && !self.ranges.iter().any(|range| range.has_intents);
         let mut responses = self.read(lists.then_some(&heads[..]), time_ms)?;
         let mut deleted = self.deleted_elsewhere(&mut responses)?;
         deleted.extend(self.continue_sweep()?);
-        // Until the last batch of the round, the checkpoint has the old positions, which rely on the old list of wanted keys.
-        let mut unconfirmed: Keys = self.ranges.iter().flat_map(Range::wanted).collect();
-        let mut edits = self.apply(responses, time_ms);
-        edits.extend(deleted.iter().map(|(range, key)| self.ranges[usize::from(range.0)].deletion(key)));
+        self.apply(responses, &deleted, time_ms);
         for range in self.sweep.take_if(|sweep| sweep.is_done()).into_iter().flat_map(|sweep| sweep.ranges) {
             self.ranges[usize::from(range.0)].finish_sweep();
         }
+        let has_heard_all = lists && self.trouble.is_none();
+        let is_at_cut = was_at_cut && self.is_at(&heads) || self.take_cut()?;
         if self.sweep.is_none() {
-            self.sweep = self.schedule.next(&self.ranges, lists && self.trouble.is_none(), Instant::now());
+            self.sweep = self.schedule.next(&self.ranges, has_heard_all, Instant::now());
         }
-        unconfirmed.extend(self.ranges.iter().flat_map(Range::wanted));
-        self.write(&edits, unconfirmed)
+        let awaits_cut = !is_at_cut && self.is_consistent && !self.cuts.is_refused && self.unwritten.may_wait();
+        if awaits_cut { Ok(()) } else { self.write(is_at_cut) }
+    }
+
+    /// Whether the mirror has read all keys of each range as of this write.
+    fn is_at(&self, stamps: &[Stamp]) -> bool {
+        stamps.len() == self.ranges.len() && self.ranges.iter().zip(stamps).all(|(range, last)| range.is_at(*last))
+    }
+
+    /// Reads the latest changes of all ranges at one instant, if that is due. Returns whether the edits now lead to that instant.
+    fn take_cut(&mut self) -> Result<bool> {
+        if !self.cuts.is_due()
+            || self.trouble.is_some()
+            || self.has_pages()
+            || !self.ranges.iter().all(Range::is_copied)
+        {
+            return Ok(false);
+        }
+        let time_ms = wall_ms();
+        let requests: Vec<_> = self.ranges.iter().map(|range| range.request(false)).collect();
+        let cut = match self.source.read_at_cut(&requests) {
+            Err(Error::Refused(_, why)) => {
+                if self.cuts.record_refusal() {
+                    complain(format_args!("warning: the target may have parts of transactions; the source: {why}"));
+                }
+                None
+            }
+            result => self.tolerate(result)?,
+        };
+        let Some(cut) = cut else { return Ok(false) };
+        let mut responses = Vec::with_capacity(cut.responses.len());
+        for (range, response) in cut.responses {
+            let response = decode(Reply::Bulk(response))?;
+            self.check_for_loss(range, &response)?;
+            responses.push((range, response));
+        }
+        // Whether a key that has left its range still exists can only be asked after the cut.
+        let has_all_states = has_state_of_moved_keys(&responses);
+        let deleted = self.deleted_elsewhere(&mut responses)?;
+        self.apply(responses, &deleted, time_ms);
+        let is_complete = has_all_states && deleted.is_empty() && self.is_at(&cut.stamps);
+        if self.cuts.record(!cut.stamps.is_empty(), Duration::from_micros(cut.duration_us)) {
+            self.trouble = Some(Error::Unavailable(Side::Source, "its shards cannot be read at one instant".into()));
+        }
+        if is_complete {
+            self.listed_ms = time_ms;
+            for range in &mut self.ranges {
+                range.has_intents = false;
+                range.confirm(time_ms);
+            }
+        }
+        Ok(is_complete)
+    }
+
+    /// Fails if a response shows that its range has lost writes that the mirror has read.
+    fn check_for_loss(&self, id: RangeId, response: &Response) -> Result<()> {
+        let range = self.ranges.get(usize::from(id.0));
+        let range = range.ok_or_else(|| Error::Refused(Side::Source, format!("unexpected keys of range {id}")))?;
+        let written = range.saved.position.as_ref().filter(|position| position.applied.sequence.0 > 0);
+        let is_lost = written.is_some_and(|position| position.begun != response.position.begun);
+        if is_lost && !self.options.accepts_loss { Err(Error::Loss(id)) } else { Ok(()) }
     }
 
     fn add_ranges(&mut self, count: usize, time_ms: u64) {
@@ -376,12 +450,9 @@ impl<'a> Follower<'a> {
             }
         }
         let mut responses = Vec::with_capacity(requests.len());
-        for ((range, request), response) in requests.iter().zip(self.source.read(&requests)?) {
+        for ((range, _), response) in requests.iter().zip(self.source.read(&requests)?) {
             let Some(response) = self.tolerate(response)? else { continue };
-            let written = request.position.as_ref().filter(|position| position.applied.sequence.0 > 0);
-            if written.is_some_and(|position| position.begun != response.position.begun) && !self.options.accepts_loss {
-                return Err(Error::Loss(*range));
-            }
+            self.check_for_loss(*range, &response)?;
             responses.push((*range, response));
         }
         Ok(responses)
@@ -408,7 +479,9 @@ impl<'a> Follower<'a> {
         Ok(self.tolerate(deleted)?.unwrap_or_default())
     }
 
-    fn apply(&mut self, responses: Vec<(RangeId, Response)>, time_ms: u64) -> Vec<Edit> {
+    /// Adds the edits for some responses and deleted keys to the unwritten ones.
+    fn apply(&mut self, responses: Vec<(RangeId, Response)>, deleted: &[(RangeId, Bytes)], time_ms: u64) {
+        self.unwritten.unconfirmed.extend(self.ranges.iter().flat_map(Range::wanted));
         let (contested, mut edits) = (self.contested(&responses), Vec::new());
         for (id, response) in responses {
             let range = &mut self.ranges[usize::from(id.0)];
@@ -420,8 +493,9 @@ impl<'a> Follower<'a> {
             let keys =
                 if range.needs_page() { response.updates.iter().filter(|(_, it)| is_whole(it)).count() } else { 0 };
             self.client_writes += response.client_writes + u64::from(response.starts_over && before.is_some());
-            if let Some(sweep) = self.sweep.as_mut().filter(|_| response.starts_over) {
-                sweep.ranges.remove(&id);
+            if response.starts_over {
+                self.unwritten.note_start_over(id);
+                self.sweep.iter_mut().for_each(|sweep| _ = sweep.ranges.remove(&id));
             }
             range.apply(response, time_ms, &mut edits);
             self.progress.update(|status| {
@@ -431,7 +505,9 @@ impl<'a> Follower<'a> {
         }
         contested.iter().for_each(|(range, key)| self.recopy(*range, key));
         kept::trim(self.ranges.iter_mut().map(|range| &mut range.kept).collect(), MAX_KEPT_BYTES);
-        edits
+        edits.extend(deleted.iter().map(|(range, key)| self.ranges[usize::from(range.0)].deletion(key)));
+        self.unwritten.extend(edits);
+        self.unwritten.unconfirmed.extend(self.ranges.iter().flat_map(Range::wanted));
     }
 
     /// The keys of database 0 of which several ranges report a state.
@@ -453,24 +529,28 @@ impl<'a> Follower<'a> {
         self.ranges.iter().map(Range::as_of_ms).fold(self.listed_ms, u64::min)
     }
 
-    fn write(&mut self, edits: &[Edit], mut unconfirmed: Keys) -> Result<()> {
+    fn write(&mut self, is_at_cut: bool) -> Result<()> {
+        let bytes = self.unwritten.bytes();
+        let Unwritten { edits, mut unconfirmed, .. } = std::mem::take(&mut self.unwritten);
+        let as_of_ms = if is_at_cut || self.cuts.is_refused { self.oldest_ms() } else { self.as_of_ms };
         // Only the replies show whether these edits found what they rely on, and a process that continues does not have those.
         let relying = edits.iter().filter(|edit| edit.basis != Basis::Nothing);
         unconfirmed.extend(relying.map(|edit| (edit.range, edit.key.clone())));
         let mut fields: Vec<_> = self.ranges.iter_mut().filter_map(Range::take_field).collect();
-        let is_idle = edits.is_empty() && fields.is_empty() && unconfirmed == self.unconfirmed;
+        let is_idle =
+            edits.is_empty() && fields.is_empty() && unconfirmed == self.unconfirmed && is_at_cut == self.is_consistent;
         if !is_idle || Instant::now() >= self.timers.next_commit {
-            fields.push(checkpoint::as_of_field(self.oldest_ms()));
-            let doubts = self.target.write(edits, checkpoint::unconfirmed_field(&unconfirmed), fields)?;
+            fields.push(checkpoint::as_of_field(as_of_ms));
+            let doubts = self.target.write(&edits, checkpoint::unconfirmed_field(&unconfirmed), fields, is_at_cut)?;
+            self.is_consistent = is_at_cut && doubts.is_empty();
             (self.unconfirmed, self.timers.next_commit) = (unconfirmed, Instant::now() + IDLE_COMMIT_INTERVAL);
             doubts.into_iter().try_for_each(|doubt| self.resolve(doubt))?;
-            let bytes: usize = edits.iter().flat_map(|edit| &edit.commands).map(|command| command.bytes.len()).sum();
             self.progress.update(|status| status.loaded_bytes += bytes as u64);
         }
         if !self.ranges.iter().any(Range::needs_page) {
             self.refusals.clear();
         }
-        self.as_of_ms = self.oldest_ms();
+        self.as_of_ms = as_of_ms;
         Ok(())
     }
 
@@ -528,6 +608,15 @@ impl<'a> Follower<'a> {
     fn has_pages(&self) -> bool {
         self.sweep.is_some() || self.ranges.iter().any(Range::needs_page)
     }
+}
+
+/// Whether each key that some range reports as elsewhere has its state in another response.
+fn has_state_of_moved_keys(responses: &[(RangeId, Response)]) -> bool {
+    let updates = || responses.iter().flat_map(|(_, response)| &response.updates).filter(|(key, _)| !is_own_key(key));
+    let mut moved: BTreeSet<&Bytes> =
+        updates().filter(|(_, it)| *it == Update::Elsewhere).map(|(key, _)| key).collect();
+    updates().filter(|(_, update)| *update != Update::Elsewhere).for_each(|(key, _)| _ = moved.remove(key));
+    moved.is_empty()
 }
 
 /// Whether an update copies a key from its start.

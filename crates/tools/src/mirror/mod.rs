@@ -2,10 +2,12 @@
 //!
 //! The `follower` works in rounds. It reads the present state of the changed keys from the heads of the `source`, each `range` turns
 //! that into `edit`s with the help of `types`, and the `target` applies them in a transaction that also updates the `checkpoint`. So no
-//! edit is applied twice, and the process keeps nothing that a restart needs. A `sweep` removes the keys whose deletion was missed.
+//! edit is applied twice, and the process keeps nothing that a restart needs. `cuts` keeps the target at one instant of the source.
+//! A `sweep` removes the keys whose deletion was missed.
 //! `room` frees a full target, and `repair` copies what `verify` has found different.
 
 mod checkpoint;
+mod cuts;
 mod edit;
 mod error;
 mod follower;
@@ -145,7 +147,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     transfer::exit_code(execute(arguments), arguments.json)
 }
 
-/// Returns false if a verification found a difference, or a promoted target may lack keys.
+/// Returns false if a verification found a difference, or a promoted target may lack keys or have a part of a transaction.
 fn execute(arguments: &Arguments) -> Result<bool> {
     let triggers = Triggers::install(arguments.json, INTERRUPTED).map_err(Error::Input)?;
     if !(arguments.verify || arguments.promote || arguments.cut_over) {
@@ -237,12 +239,13 @@ fn promote(mut target: Target, losses: Losses, arguments: &Arguments) -> Result<
     let checkpoint = target.load()?.ok_or_else(|| Error::Input("--to: the target is not a mirror".into()))?;
     target.release(&checkpoint)?;
     let time = time_text::format_time_ms(UNIX_EPOCH + Duration::from_millis(checkpoint.as_of_ms));
-    let Checkpoint { as_of_ms, .. } = checkpoint;
+    let Checkpoint { as_of_ms, is_consistent, .. } = checkpoint;
     let evicted = losses.evicted;
     let is_complete = as_of_ms > 0 && losses.is_empty();
     if arguments.json {
         let mut json = serde_json::json!(losses);
         json["complete"] = is_complete.into();
+        json["consistent"] = is_consistent.into();
         json["as_of_ms"] = as_of_ms.into();
         say(json);
     } else if as_of_ms == 0 {
@@ -252,6 +255,9 @@ fn promote(mut target: Target, losses: Losses, arguments: &Arguments) -> Result<
     } else {
         say(format_args!("the target is no longer a mirror. It was sent all writes up to {time}."));
     }
+    if as_of_ms > 0 && !is_consistent {
+        complain("the target's keys may be of different instants, so it may have a part of a transaction");
+    }
     if evicted > 0 {
         complain(format_args!(
             "the target has evicted {evicted} keys since it started, so mirrored keys may be missing"
@@ -260,5 +266,5 @@ fn promote(mut target: Target, losses: Losses, arguments: &Arguments) -> Result<
     if let Some(why) = &losses.unchecked {
         complain(format_args!("mirrored keys may be missing, because {why}"));
     }
-    Ok(is_complete || arguments.cache.cache)
+    Ok(is_complete && is_consistent || arguments.cache.cache)
 }

@@ -82,10 +82,15 @@ impl Range {
     pub fn is_due(&self, head: Option<Stamp>) -> bool {
         let is_quiet = self.asked.is_some_and(|asked| asked.elapsed() < KEEP_ALIVE);
         match &self.saved.position {
-            Some(position) => head != Some(position.applied) || !is_quiet,
+            Some(position) => head != Some(position.applied) || !is_quiet || self.has_intents,
             // A sweep can take the range only once it has a position.
             None => self.saved.needs_sweep,
         }
+    }
+
+    /// Whether the mirror has read all keys as of this write.
+    pub fn is_at(&self, last: Stamp) -> bool {
+        self.is_copied() && !self.needs_page() && self.saved.position.as_ref().is_some_and(|it| it.applied == last)
     }
 
     /// The Unix time up to which the target has all writes of the range.

@@ -45,6 +45,7 @@ pub fn make(source: &mut Source, target: &mut Server, saved: &Checkpoint, accept
             if !accepts_loss {
                 check_for_loss(source, saved)?;
             }
+            target.call(0, &["HDEL", checkpoint::KEY, checkpoint::CONSISTENT])?;
             if has_shrunk {
                 // Until those keys are back, a promotion must not call the target complete.
                 target.call(0, &["HDEL", checkpoint::KEY, checkpoint::AS_OF])?;

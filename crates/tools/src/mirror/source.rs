@@ -4,6 +4,7 @@ use keyval_client::{ClientError, command};
 use keyval_engine::keyspace::updates::{self, Request, Response};
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{HeadPosition, range_name};
+use keyval_messages::shard_log::{KeysAtCut, KeysRequest};
 use keyval_messages::status::{Map, Status};
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
@@ -51,6 +52,16 @@ impl Source {
         Ok(responses)
     }
 
+    /// Reads the changes of all ranges at one instant. Each request must have a position.
+    pub fn read_at_cut(&mut self, requests: &[Request]) -> Result<KeysAtCut> {
+        let encode = |request: &Request| {
+            let applied = request.position.as_ref().expect("the range is copied").applied;
+            KeysRequest { applied, request: codec::encode(request).into() }
+        };
+        let requests: Vec<KeysRequest> = requests.iter().map(encode).collect();
+        decode(self.server.call(0, &[&b"MESH"[..], b"LOG", b"KEYS", &codec::encode(&requests)])?)
+    }
+
     fn ask(&mut self, requests: &[(RangeId, Request)]) -> Result<Vec<Reply>> {
         let commands = requests.iter().flat_map(|(range, request)| encode(*range, request));
         let commands: Vec<u8> = commands.collect();
@@ -76,7 +87,7 @@ fn encode(range: RangeId, request: &Request) -> Vec<u8> {
     command(&[&b"MESH"[..], b"FOLLOW", &range_name(range), updates::OPTION, &codec::encode(request)])
 }
 
-fn decode<T: DeserializeOwned>(reply: Reply) -> Result<T> {
+pub fn decode<T: DeserializeOwned>(reply: Reply) -> Result<T> {
     match reply {
         Reply::Bulk(bytes) => codec::decode(&bytes).map_err(|error| Error::Refused(Side::Source, error.to_string())),
         Reply::Error(why) if is_passing(&why) => Err(Error::Unavailable(Side::Source, why.into_owned())),

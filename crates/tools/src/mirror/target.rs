@@ -17,11 +17,11 @@ use super::error::WRITE_ADVICE;
 use super::server::{Server, Side, is_full, is_temporary, receive, strings};
 use super::{Error, Result};
 
-/// A batch ends with the range in which it reaches one of these sizes.
-const BATCH_COMMANDS: usize = 10_000;
-const BATCH_BYTES: usize = 8 << 20;
+/// The limits of one batch.
+pub const MAX_BATCH_COMMANDS: usize = 120_000;
+pub const MAX_BATCH_BYTES: usize = 96 << 20;
 
-/// A batch ends within a range only at this many times those sizes, because that may split a transaction of the source.
+/// Edits that lead to no consistent state go in batches that are this many times smaller, and hold up the target's readers less.
 const SPLIT_FACTOR: usize = 12;
 
 /// The mirror has nothing else to do while its target is unavailable.
@@ -163,18 +163,21 @@ impl Target {
     }
 
     /// Applies edits in as few batches as their size allows. Each batch stores `unconfirmed`, and the last also `fields`.
+    /// `is_consistent` tells whether the target then has the source's keys of one instant.
     pub fn write<'a>(
         &mut self,
         edits: &'a [Edit],
         unconfirmed: Field,
         mut fields: Vec<Field>,
+        is_consistent: bool,
     ) -> Result<Vec<Doubt<'a>>> {
         let (mut batch, mut bytes, mut doubts) = (Vec::<(&Edit, &Command)>::new(), 0, Vec::<Doubt<'a>>::new());
         for (edit, command) in edits.iter().flat_map(|edit| edit.commands.iter().map(move |command| (edit, command))) {
             if let Some((last, _)) = batch.last() {
-                let factor = if last.range == edit.range { SPLIT_FACTOR } else { 1 };
-                if batch.len() >= factor * BATCH_COMMANDS || bytes >= factor * BATCH_BYTES {
-                    doubts.extend(self.write_batch(&batch, std::slice::from_ref(&unconfirmed))?);
+                let factor = if is_consistent || last.range == edit.range { 1 } else { SPLIT_FACTOR };
+                if batch.len() >= MAX_BATCH_COMMANDS / factor || bytes >= MAX_BATCH_BYTES / factor {
+                    doubts
+                        .extend(self.write_batch(&batch, &[unconfirmed.clone(), checkpoint::consistent_field(false)])?);
                     batch.clear();
                     bytes = 0;
                 }
@@ -182,8 +185,11 @@ impl Target {
             batch.push((edit, command));
             bytes += command.bytes.len();
         }
-        fields.push(unconfirmed);
+        fields.extend([unconfirmed, checkpoint::consistent_field(is_consistent && doubts.is_empty())]);
         doubts.extend(self.write_batch(&batch, &fields)?);
+        if is_consistent && !doubts.is_empty() {
+            self.commit(&[], &[checkpoint::consistent_field(false)])?;
+        }
         // The first error of an edit is the cause of the others.
         doubts.dedup_by(|later, earlier| std::ptr::eq(later.edit, earlier.edit));
         Ok(doubts)

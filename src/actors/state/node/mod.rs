@@ -144,7 +144,7 @@ impl Node {
             scripts: NodeScripts::default(),
             cursors: Mutex::default(),
             search_cache: SearchCache::default(),
-            pubsub: Arc::new(PubSub::new(me.id, settings.client.output_limit)),
+            pubsub: Arc::new(PubSub::new(me.id, me.incarnation, settings.client.output_limit)),
             sentinel: SentinelQueries::default(),
             server: ServerState::new(&settings, environment.now()),
             calls: Calls::new(environment.now()),
@@ -244,8 +244,9 @@ impl Node {
 
     /// Disconnects a client of any worker, for `CLIENT KILL`.
     pub fn kill_client(&self, id: u64) {
-        self.clients.mark_killed(id);
-        self.evict_client(id);
+        if let Some(client) = self.clients.find(id) {
+            client.kill();
+        }
     }
 
     /// Ends the blocking command of a client of any worker. The client stops counting as blocked at once.

@@ -11,7 +11,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::cross_range::LockToken;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Address, Database, Now, RangeId};
+use keyval_types::{Database, Now, RangeId};
 
 use super::evidence::Witness;
 use super::lookahead::Lookahead;
@@ -62,8 +62,7 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
             lookahead.borrow_mut().begin_run(reach::has_script(Args(&args)), requests.len() - index);
             let result = match &request.operation {
                 RangeOperation::Pull(keys) => executor.pull_listed(&arg_list(keys)),
-                RangeOperation::CountSlots(ranges) => executor.count_keys(Some(ranges), requests.len() == 1),
-                _ if requests.len() == 1 && is_count_of_database_zero(request) => executor.count_keys(None, true),
+                RangeOperation::CountSlots(ranges) => executor.count_keys(ranges, requests.len() == 1),
                 _ => executor.transaction(Args(&args), request.to.coordinated_database().unwrap_or_default()),
             };
             times_us[index] = scripting.time_us.get();
@@ -98,11 +97,6 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
     let mut unused = lookahead.finish(ranges)?;
     unused.extend(whereabouts.idle_sources());
     Ok(Executed { transactions, unused })
-}
-
-fn is_count_of_database_zero(request: &RangeRequest) -> bool {
-    request.to == Address::Coordinator(Database::ZERO)
-        && matches!(&request.words[..], [name] if name.eq_ignore_ascii_case(b"dbsize"))
 }
 
 /// One run of one transaction.
@@ -232,6 +226,7 @@ impl Executor<'_> {
         match map.map() {
             _ if call.command.flags.has(Flags::PUBSUB) => self.home.get().or_else(|| map.ranges().next()),
             _ if call.command.name == "flushall" => None,
+            _ if call.command.name == "keys" && self.visible_ranges.is_none() => None,
             KeyMap::Pinned(range) => Some(range),
             KeyMap::Sharded(_) => {
                 let mut ranges = call.keys().map(|key| self.range_of(map, key));

@@ -1,8 +1,8 @@
-//! The commands on a whole sharded database inside a transaction or script. Each locks every range that it looks at.
+//! The commands on a whole database, as a transaction of their own or inside one. Each locks every range that it looks at.
 //!
 //! In a script of the cluster port they cover the slots of one node, including the keys of those slots that are in groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
@@ -10,13 +10,22 @@ use keyval_types::{Database, RangeId};
 use twox_hash::XxHash3_64;
 
 use super::executor::{Command, Executor};
-use super::failure::{Failure, malformed};
+use super::failure::{Failure, malformed, reply_too_large};
 use super::parts::owned;
 use super::protocol::RangeStep;
 use super::split::join_replies;
 use crate::commands::groups::{GroupTable, Locator, RuleState, ScanOrder};
 use crate::commands::scan::Scan;
 use crate::commands::{Join, Route, errors};
+
+/// `KEYS` examines about this many keys in one round, so that the heads serve reads in between.
+const KEYS_PER_ROUND: usize = 16 << 10;
+
+/// The first round visits all ranges, and so finds the keys of a small database at once.
+const MIN_KEYS_PER_RANGE: usize = 64;
+
+/// How many ranges each later round visits.
+const RANGES_PER_ROUND: usize = 16;
 
 impl Executor<'_> {
     pub(super) fn on_whole_database(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
@@ -33,8 +42,9 @@ impl Executor<'_> {
         match entry.work.route {
             _ if entry.group == "cluster" => Ok(errors::not_in_transaction(entry.name)),
             Route::Every(_) if entry.name == "randomkey" => Ok(self.choose(ask(&ranges)?)),
+            Route::Every(_) if entry.name == "keys" => Ok(self.without_hidden_keys(self.list_keys(command, ranges)?)),
             Route::Every(_) if entry.name == "dbsize" && self.visible_ranges.is_some() => {
-                self.count_keys(self.visible_ranges, false)
+                self.count_keys(self.visible_ranges.unwrap_or_default(), false)
             }
             Route::Every(join) if entry.writes() && self.visible_ranges.is_some() => {
                 let (groups, whole): (Vec<RangeId>, Vec<RangeId>) = ranges.iter().partition(|it| self.is_group(**it));
@@ -44,9 +54,41 @@ impl Executor<'_> {
                 }
                 Ok(reply)
             }
-            Route::Every(join) => Ok(self.without_hidden_keys(join_replies(ask(&ranges)?, join)?)),
+            Route::Every(join) => join_replies(ask(&ranges)?, join),
             _ => self.scan(command, map),
         }
+    }
+
+    /// Runs `KEYS` as rounds of `SCAN`, so that no step takes long, however large its range is.
+    fn list_keys(&self, command: Command<'_>, ranges: Vec<RangeId>) -> Result<Reply, Failure> {
+        self.require_certainty()?;
+        let pattern = Bytes::copy_from_slice(command.call.args[1]);
+        let mut open: VecDeque<(RangeId, Bytes)> = ranges.into_iter().map(|range| (range, "0".into())).collect();
+        let mut width = open.len();
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        while !open.is_empty() {
+            let visited: Vec<_> = open.drain(..width.min(open.len())).collect();
+            let count = Bytes::from((KEYS_PER_ROUND / visited.len()).max(MIN_KEYS_PER_RANGE).to_string());
+            let scan = |(range, cursor): &(RangeId, Bytes)| {
+                let options = ["COUNT".into(), count.clone(), "MATCH".into(), pattern.clone()];
+                (*range, command.step(["SCAN".into(), cursor.clone()].into_iter().chain(options).collect()))
+            };
+            for ((range, _), reply) in visited.iter().zip(self.replies(visited.iter().map(scan).collect())?) {
+                bytes += reply.footprint();
+                let Reply::Array(page) = reply else { return Ok(reply) };
+                let Ok([Reply::Bulk(cursor), Reply::Array(found)]) = <[Reply; 2]>::try_from(page) else {
+                    return Err(malformed());
+                };
+                keys.extend(found);
+                open.extend((cursor != "0").then_some((*range, cursor)));
+            }
+            if bytes > self.max_reply_bytes {
+                return Err(reply_too_large(self.max_reply_bytes));
+            }
+            width = RANGES_PER_ROUND;
+        }
+        Ok(Reply::Array(keys))
     }
 
     fn is_group(&self, range: RangeId) -> bool {
@@ -86,28 +128,27 @@ impl Executor<'_> {
         Ok(())
     }
 
-    /// Counts the keys of database 0 while some move: all, or those in the slots of some sharded ranges.
+    /// Counts the keys of database 0 in the slots of some sharded ranges, for the cluster port.
     ///
     /// Every move of a key needs a lock in the range of its group. So a count that `is_alone` in its attempt locks only the groups
-    /// with moving rules. Like a `DBSIZE` at any other time, it then asks the other ranges one by one, and holds up no write to them.
-    pub(super) fn count_keys(&self, slots: Option<&[RangeId]>, is_alone: bool) -> Result<Reply, Failure> {
+    /// with moving rules. It then asks the other ranges one by one, and holds up no write to them.
+    pub(super) fn count_keys(&self, slots: &[RangeId], is_alone: bool) -> Result<Reply, Failure> {
         let sharded = self.layout.sharded;
         let map = self.layout.locator(Database::ZERO);
-        let own: Option<BTreeSet<RangeId>> = slots.map(|ranges| ranges.iter().copied().collect());
+        let own: BTreeSet<RangeId> = slots.iter().copied().collect();
         let is_sharded = |range: RangeId| usize::from(range.0) < sharded;
         let is_locked = |range: &RangeId| {
             let group = map.groups().and_then(|table| table.of_range(*range));
             !is_alone || group.is_some_and(|group| group.rules.iter().any(|rule| rule.state != RuleState::Settled))
         };
-        let step = |range: RangeId| match &own {
-            Some(own) if !is_sharded(range) => RangeStep::CountSlots { sharded: sharded as u16, ranges: own.clone() },
-            _ if is_locked(&range) => {
+        let step = |range: RangeId| match () {
+            () if !is_sharded(range) => RangeStep::CountSlots { sharded: sharded as u16, ranges: own.clone() },
+            () if is_locked(&range) => {
                 RangeStep::Command { arguments: vec!["DBSIZE".into()], needs_memory: false, is_scripted: false }
             }
-            _ => RangeStep::CountKeys,
+            () => RangeStep::CountKeys,
         };
-        let asked =
-            map.ranges().filter(|range| !is_sharded(*range) || own.as_ref().is_none_or(|own| own.contains(range)));
+        let asked = map.ranges().filter(|range| !is_sharded(*range) || own.contains(range));
         let (locked, others): (Vec<RangeId>, Vec<RangeId>) = asked.partition(is_locked);
         self.require_certainty()?;
         let mut counts = Vec::new();

@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::{Exchange, Pipeline, Round, Route, TAGS, classify, is_success, key_name, untag_key};
 use crate::checker::CallOutcome;
-use crate::checker::one_order::{KEYS, Step, check_one_order};
+use crate::checker::one_order::{KEYS, Step, Subject, check_one_order};
 use crate::clock::Time;
 use crate::network::between;
 use crate::world::RequestOutcome;
@@ -24,6 +24,10 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct SharedKeys {
     keys: [String; KEYS],
+    /// Matches the keys, and no others.
+    pattern: String,
+    /// Whether the database has no other keys, so that the clients may count and flush it.
+    is_alone: bool,
     last_value: u32,
     /// The steps of each client's pipeline in flight, without their results.
     sent: [Vec<Step>; CLIENTS],
@@ -35,7 +39,13 @@ impl SharedKeys {
     /// With `target`, all keys have that hash tag.
     pub fn draw(round: u64, target: Option<u32>, random: &mut ChaCha8Rng) -> Self {
         let keys = std::array::from_fn(|key| key_name(target.unwrap_or_else(|| random.gen_range(0..TAGS)), round, key));
-        Self { keys, last_value: 0, sent: Default::default(), started: [0; CLIENTS], history: Vec::new() }
+        let pattern = format!("*pipe*:{round}:?");
+        let sent = Default::default();
+        Self { keys, pattern, is_alone: false, last_value: 0, sent, started: [0; CLIENTS], history: Vec::new() }
+    }
+
+    pub fn alone(self) -> Self {
+        Self { is_alone: true, ..self }
     }
 
     fn draw_command(&mut self, random: &mut ChaCha8Rng) -> (String, Step) {
@@ -43,20 +53,48 @@ impl SharedKeys {
         let name = &self.keys[key];
         self.last_value += 1;
         let value = self.last_value;
-        let read = Step { key, found: None, stores: None, needs_absence: false, start: Time(0), end: None };
+        let read = Step {
+            subject: Subject::Key(key),
+            found: None,
+            stores: None,
+            needs_absence: false,
+            start: Time(0),
+            end: None,
+        };
         let write = Step { stores: Some(value), ..read };
-        match random.gen_range(0..8) {
+        match random.gen_range(0..if self.is_alone { 16 } else { 9 }) {
             0..4 => (format!("GET {name}"), read),
-            4 | 5 => (format!("SET {name} {value} GET"), write),
+            4 | 5 | 9..12 => (format!("SET {name} {value} GET"), write),
             6 => (format!("SET {name} {value} NX GET"), Step { needs_absence: true, ..write }),
-            _ => (format!("GETDEL {name}"), Step { stores: Some(0), ..read }),
+            7 => (format!("GETDEL {name}"), Step { stores: Some(0), ..read }),
+            8 | 12 => (format!("KEYS {}", self.pattern), Step { subject: Subject::Names, ..read }),
+            13 | 14 => ("DBSIZE".into(), Step { subject: Subject::Count, ..read }),
+            _ => {
+                let flush = if random.r#gen() { "FLUSHDB" } else { "FLUSHALL" };
+                (flush.into(), Step { subject: Subject::All, stores: Some(0), ..read })
+            }
+        }
+    }
+
+    /// What a command has found. An unexpected reply becomes a value that no order explains.
+    fn value_of(&self, reply: &Reply) -> u32 {
+        match reply {
+            Reply::Null | Reply::Simple(_) => 0,
+            Reply::Bulk(text) => String::from_utf8_lossy(text).parse().unwrap_or(u32::MAX),
+            Reply::Integer(count) => *count as u32,
+            Reply::Array(names) => {
+                let listed = (0..KEYS).filter(|key| names.contains(&Reply::Bulk(self.keys[*key].clone().into())));
+                let bits: u32 = listed.map(|key| 1 << key).sum();
+                if bits.count_ones() as usize == names.len() { bits } else { u32::MAX }
+            }
+            _ => u32::MAX,
         }
     }
 
     fn next_pipeline(&mut self, client: usize, random: &mut ChaCha8Rng) -> Pipeline {
         let (commands, steps) = (0..random.gen_range(1..=MAX_COMMANDS)).map(|_| self.draw_command(random)).unzip();
         let route = if client == 0 { Route::Home(Ordering::Strict) } else { Route::Elsewhere(Ordering::Strict) };
-        let pauses = self.started[client] > 0 && random.gen_ratio(1, 3);
+        let pauses = !self.is_alone && self.started[client] > 0 && random.gen_ratio(1, 3);
         let pause = if pauses { between(random, (Duration::ZERO, MAX_PAUSE)) } else { Duration::ZERO };
         self.sent[client] = steps;
         self.started[client] += 1;
@@ -66,7 +104,7 @@ impl SharedKeys {
 
 impl Round for SharedKeys {
     fn name(&self) -> &'static str {
-        "pipeline_one_order"
+        if self.is_alone { "pipeline_whole_database" } else { "pipeline_one_order" }
     }
 
     fn keys(&self) -> Vec<String> {
@@ -87,7 +125,7 @@ impl Round for SharedKeys {
         let Exchange { client, start, end, .. } = *exchange;
         let complete = |(step, outcome): (&Step, &RequestOutcome)| match outcome {
             RequestOutcome::Reply(reply) if is_success(outcome) => {
-                Some(Step { found: Some(value_of(reply)), start, end: Some(end), ..*step })
+                Some(Step { found: Some(self.value_of(reply)), start, end: Some(end), ..*step })
             }
             _ => {
                 (step.stores.is_some() && classify(outcome) == CallOutcome::Unknown).then_some(Step { start, ..*step })
@@ -99,14 +137,5 @@ impl Round for SharedKeys {
 
     fn judge(&self) -> Result<(), String> {
         check_one_order(&self.history).map_err(|why| format!("{:?}: {why}", self.keys))
-    }
-}
-
-/// Any other reply than a null or a number becomes a value that no command stores.
-fn value_of(reply: &Reply) -> u32 {
-    match reply {
-        Reply::Null => 0,
-        Reply::Bulk(text) => String::from_utf8_lossy(text).parse().unwrap_or(u32::MAX),
-        _ => u32::MAX,
     }
 }

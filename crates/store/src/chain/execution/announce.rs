@@ -1,8 +1,9 @@
 //! Holds back a write's *announcements* (published messages, keyspace notifications and cache invalidations) until the write is on
 //! all replicas.
 //!
-//! - Only the head that ran a write announces it, under the same conditions as its reply.
-//! - A head that loses the range drops what it holds, so an announcement is made at most once and never for a lost write.
+//! - A head announces a write under the same conditions as its reply, so never one that is lost.
+//! - A head that loses the range drops what it holds. The messages are in the reply log too, and the next head repeats those that
+//!   were not confirmed (guard G39 in docs/internals/protocol.md).
 //! - The announcements of one shard leave in the order of its writes.
 
 use std::collections::VecDeque;
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use keyval_engine::commands::Audience;
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::pubsub::{Announcement, Publication};
 use keyval_messages::writes::WriteRef;
@@ -40,17 +42,21 @@ impl Listeners {
 /// A shard's unsent announcements in the order of its log, each with its range and with the write
 /// that must first reach all replicas.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Announcements(VecDeque<(Sequence, RangeId, Announcement)>);
+pub(super) struct Announcements {
+    queue: VecDeque<(Sequence, RangeId, Announcement)>,
+    /// Whether this head has queued the unconfirmed messages of earlier tenures.
+    has_taken_over: bool,
+}
 
 impl Announcements {
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.queue.is_empty()
     }
 
     /// Whether there is room for a read's notifications. Writes need no such check, because unreplicated writes are limited.
     pub fn has_room(&self, ctx: &Context) -> bool {
-        self.0.len() < ctx.shared.env.limits.waiting
+        self.queue.len() < ctx.shared.env.limits.waiting
     }
 
     /// Queues a cache invalidation for the keys of a write, to be sent once that write is on all replicas.
@@ -65,13 +71,28 @@ impl Announcements {
         // A write that changes an element also changes its collection's key, so elements can be skipped.
         let changes = write.changes().filter(|change| !ChangeRef::is_element(*change));
         let Some(mut keys) = changes.map(|change| change.key()).collect::<Option<Vec<&[u8]>>>() else {
-            return self.0.push_back((sequence, range, Announcement::Flushed));
+            return self.queue.push_back((sequence, range, Announcement::Flushed));
         };
         keys.sort_unstable();
         keys.dedup();
         if !keys.is_empty() {
             let keys = keys.into_iter().map(Bytes::copy_from_slice).collect();
-            self.0.push_back((sequence, range, Announcement::Changed { keys, writer }));
+            self.queue.push_back((sequence, range, Announcement::Changed { keys, writer }));
+        }
+    }
+
+    /// Queues the unconfirmed messages of earlier heads, once in each tenure.
+    #[inline]
+    fn take_over(&mut self, replication: &Replication, ctx: &Context) {
+        if self.has_taken_over || !replication.is_head() {
+            return;
+        }
+        self.has_taken_over = true;
+        if !planted::is(Bug::MessagesNotRepeated) {
+            let sequence = replication.applied().sequence;
+            let range = replication.id().first_range();
+            let unconfirmed = replication.unconfirmed_messages(&ctx.shared.resources.replies);
+            self.queue.extend(unconfirmed.into_iter().map(|announcement| (sequence, range, announcement)));
         }
     }
 
@@ -79,21 +100,22 @@ impl Announcements {
     /// only notifications from reads of clean keys, so all of those may be sent.
     #[inline]
     pub fn release(&mut self, replication: &mut Replication, ctx: &mut Context) {
+        self.take_over(replication, ctx);
         if self.is_empty() || replication.is_head() && !replication.may_reply(ctx) {
             return;
         }
         let clean = if replication.is_head() { replication.clean() } else { Sequence(u64::MAX) };
-        while let Some((_, range, first)) = self.0.pop_front_if(|(sequence, ..)| *sequence <= clean) {
+        while let Some((_, range, first)) = self.queue.pop_front_if(|(sequence, ..)| *sequence <= clean) {
             let mut run = vec![first];
             while let Some((.., next)) =
-                self.0.pop_front_if(|(sequence, other, _)| *sequence <= clean && *other == range)
+                self.queue.pop_front_if(|(sequence, other, _)| *sequence <= clean && *other == range)
             {
                 run.push(next);
             }
             ctx.effects.push(Effect::Announce(range, run));
         }
         if self.is_empty() {
-            *self = Self::default();
+            self.queue = VecDeque::new();
         }
     }
 
@@ -107,10 +129,55 @@ impl Announcements {
 }
 
 impl Executor {
-    /// Queues published messages until all writes so far are on all replicas.
-    pub(super) fn hold_messages(&mut self, replication: &Replication, range: RangeId, messages: Vec<Publication>) {
+    /// Keeps the messages of the write that was just committed, and queues them until it is on all replicas.
+    pub(super) fn hold_messages(
+        &mut self,
+        replication: &mut Replication,
+        range: RangeId,
+        messages: Vec<Publication>,
+        ctx: &mut Context,
+    ) {
+        if messages.is_empty() {
+            return;
+        }
+        self.announcements.take_over(replication, ctx);
+        let write = replication.last_write();
+        if let Some(audience) = &ctx.shared.listeners.audience {
+            for addressee in audience.addressees(write, &messages) {
+                replication.record_messages(&addressee, &mut ctx.shared.resources.replies);
+            }
+        }
+        self.is_unsettled = true;
+        self.announcements.queue.push_back((write.sequence, range, Announcement::Written(write, messages)));
+    }
+
+    /// Queues the messages of a command without a write, until all writes so far are on all replicas.
+    pub(super) fn hold_unwritten_messages(
+        &mut self,
+        replication: &Replication,
+        range: RangeId,
+        messages: Vec<Publication>,
+        ctx: &Context,
+    ) {
+        self.announcements.take_over(replication, ctx);
         let sequence = replication.applied().sequence;
         self.is_unsettled |= !messages.is_empty();
-        self.announcements.0.extend(messages.into_iter().map(|it| (sequence, range, Announcement::Published(it))));
+        self.announcements.queue.extend(messages.into_iter().map(|it| (sequence, range, Announcement::Published(it))));
+    }
+
+    /// Whether a transaction or script that only publishes should make an empty write, which carries its messages through a failover.
+    #[cold]
+    pub(super) fn may_write_for(
+        &self,
+        messages: &[Publication],
+        replication: &mut Replication,
+        ctx: &mut Context,
+    ) -> bool {
+        let Some(audience) = &ctx.shared.listeners.audience else { return false };
+        messages.iter().any(|message| audience.receivers(message.is_sharded, &message.channel) > 0)
+            && replication.is_head()
+            && !replication.is_unreplicated(ctx)
+            && !replication.writes_wait(ctx)
+            && self.has_reply_room(ctx)
     }
 }

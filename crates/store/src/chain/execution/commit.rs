@@ -208,7 +208,7 @@ impl Executor {
         let mut outbox = new_outbox(range, ctx);
         keys.iter().for_each(|key| outbox.notify(class, event, key));
         self.commit_internal(replication, range, keys.into_iter().map(Change::Delete).collect(), ctx);
-        self.hold_messages(replication, range, outbox.take());
+        self.hold_messages(replication, range, outbox.take(), ctx);
     }
 
     /// Commits the deletion of expired hash fields, with keyspace notifications. In `changes`, the
@@ -225,7 +225,7 @@ impl Executor {
             outbox.notify_expired_fields(change.key().unwrap_or_default(), matches!(change, ChangeRef::Delete(_)));
         }
         self.commit_internal(replication, range, changes, ctx);
-        self.hold_messages(replication, range, outbox.take());
+        self.hold_messages(replication, range, outbox.take(), ctx);
     }
 }
 

@@ -200,7 +200,7 @@ impl Executor {
             let is_final = self.check_result(replication, invocation, (admission, handled), reply, ctx)?;
             Ok((handled, is_final))
         });
-        let (handled, is_final) = checked.inspect_err(|_| {
+        let (handled, mut is_final) = checked.inspect_err(|_| {
             ctx.shared.change_log().roll_back(&mut self.ranges);
             ctx.shared.change_log().tally.roll_back_to(tally);
             reply.restart_as_value();
@@ -218,8 +218,16 @@ impl Executor {
         if has_changes {
             self.commit(replication, invocation, admission, ctx);
         }
-        if let Some(messages) = messages.filter(|_| publishes || has_changes || self.announcements.has_room(ctx)) {
-            self.hold_messages(replication, invocation.range, messages);
+        if let Some(messages) = messages {
+            if has_changes {
+                self.hold_messages(replication, invocation.range, messages, ctx);
+            } else if publishes && self.may_write_for(&messages, replication, ctx) {
+                self.commit_internal(replication, invocation.range, Vec::new(), ctx);
+                self.hold_messages(replication, invocation.range, messages, ctx);
+                is_final = false;
+            } else if publishes || self.announcements.has_room(ctx) {
+                self.hold_unwritten_messages(replication, invocation.range, messages, ctx);
+            }
         }
         // A direct write replies here only if it is neither replicated nor archived.
         let is_clean = || !invocation.is_direct() && admission.may_reply && replication.is_clean();

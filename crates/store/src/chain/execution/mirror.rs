@@ -1,6 +1,6 @@
 //! Serves `MESH FOLLOW range KEYS request`, with which `keyval mirror` reads a range ([`updates`]).
 //!
-//! No write ever waits for a mirror. The backlog keeps the writes that the mirror has not read, as far as there is room. Beyond that the
+//! No write waits until a mirror has read it. The backlog keeps the unread writes, as far as there is room. Beyond that the
 //! mirror copies the range again.
 
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use keyval_engine::commands::Audience;
 use keyval_messages::config::ConfigChange;
-use keyval_messages::pubsub::Announcement;
+use keyval_messages::pubsub::{Addressee, Announcement, Publication, WritePosition};
 use keyval_types::KeyspaceEvents;
 
 use super::*;
@@ -13,6 +13,10 @@ use super::*;
 pub(super) struct Nobody;
 
 impl Audience for Nobody {
+    fn addressees(&self, _: WritePosition, _: &[Publication]) -> Vec<Addressee> {
+        Vec::new()
+    }
+
     fn receivers(&self, _: bool, _: &[u8]) -> usize {
         0
     }
@@ -30,14 +34,59 @@ fn listening_mesh() -> TestMesh {
     mesh
 }
 
-fn take_announced(mesh: &mut TestMesh) -> Vec<String> {
-    let show = |announcement| match announcement {
-        Announcement::Published(publication) => publication.message.escape_ascii().to_string(),
-        Announcement::Changed { keys, .. } => format!("changed {}", keys.len()),
-        Announcement::Flushed => "flushed".into(),
+fn show(announcement: Announcement) -> Vec<String> {
+    let text = |publication: Publication| publication.message.escape_ascii().to_string();
+    match announcement {
+        Announcement::Published(publication) => vec![text(publication)],
+        Announcement::Written(_, messages) => messages.into_iter().map(text).collect(),
+        Announcement::Repeated(_, repeated) => show(*repeated).into_iter().map(|it| format!("again {it}")).collect(),
+        Announcement::Forgotten(_) => vec!["forgotten".into()],
+        Announcement::Changed { keys, .. } => vec![format!("changed {}", keys.len())],
+        Announcement::Flushed => vec!["flushed".into()],
         Announcement::Command(_) => unreachable!("a head announces no commands"),
-    };
-    std::mem::take(&mut mesh.announced).into_iter().map(show).collect()
+    }
+}
+
+pub(super) fn take_announced(mesh: &mut TestMesh) -> Vec<String> {
+    std::mem::take(&mut mesh.announced).into_iter().flat_map(show).collect()
+}
+
+/// Subscribers on a node that has confirmed the writes up to the first.
+#[derive(Debug)]
+struct Behind {
+    is_kept: bool,
+}
+
+impl Audience for Behind {
+    fn addressees(&self, _: WritePosition, messages: &[Publication]) -> Vec<Addressee> {
+        let node = (NodeId(99), Incarnation(1));
+        vec![Addressee { node, confirmed: Sequence(1), messages: self.is_kept.then(|| messages.to_vec()) }]
+    }
+
+    fn receivers(&self, _: bool, _: &[u8]) -> usize {
+        1
+    }
+}
+
+#[test]
+fn the_next_head_repeats_the_unconfirmed_messages_or_says_that_they_were_not_kept() {
+    for (is_kept, expected) in [(true, &["again del", "again alone"][..]), (false, &["again forgotten"])] {
+        let mut mesh = listening_mesh();
+        for node in mesh.nodes.values_mut() {
+            node.store.set_listeners(Arc::new(Behind { is_kept }), Arc::default());
+        }
+        mesh.submit(A, "SET k v");
+        mesh.submit(A, "DEL k");
+        mesh.submit(A, "EVAL redis.call('PUBLISH','c','alone') 0");
+        mesh.deliver();
+        assert_eq!(take_announced(&mut mesh), ["set", "del", "alone"]);
+        mesh.serving(&[B]);
+        mesh.adopt_all();
+        mesh.advance(2_000);
+        mesh.lease_all();
+        mesh.deliver();
+        assert_eq!(take_announced(&mut mesh), expected);
+    }
 }
 
 #[test]

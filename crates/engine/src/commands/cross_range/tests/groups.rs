@@ -192,13 +192,13 @@ fn commands_on_the_whole_database_see_each_key_once() {
 }
 
 #[test]
-fn a_count_during_a_move_is_exact_and_locks_only_the_moving_group() {
+fn a_count_during_a_move_is_exact_and_locks_every_range() {
     let grouped = Grouped::default();
     grouped.mesh.exec(&["MSET a 1 b 2 c 3 d 4"]);
     grouped.pull("a c");
     grouped.locked.take();
     assert_eq!(grouped.transact(RuleState::Joining, &[command("DBSIZE")], false)[0].reply, Reply::Integer(4));
-    assert_eq!(grouped.locked.take(), [group()]);
+    assert_eq!(grouped.locked.take(), (0..RANGES as u16).map(RangeId).chain([group()]).collect::<Vec<_>>());
 }
 
 #[test]

@@ -5,7 +5,6 @@ use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest,
 use keyval_engine::commands::transaction::{WatchToken, watch_request};
 use keyval_messages::config::ConfigChange;
 use keyval_messages::cross_range::AttemptId;
-use keyval_messages::pubsub::Announcement;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::response::Rejection;
 use keyval_types::{Database, KeyspaceEvents, RangeId};
@@ -196,8 +195,7 @@ fn the_notifications_for_a_key_keep_their_order_whichever_range_holds_them() {
         mesh.submit_in(A, request);
     }
     mesh.deliver();
-    let event = |it: &Announcement| if let Announcement::Published(it) = it { it.message.clone() } else { panic!() };
-    assert_eq!(mesh.announced.iter().map(event).collect::<Vec<_>>(), ["set", "del", "incrby", "expire"]);
+    assert_eq!(announcements::take_announced(&mut mesh), ["set", "del", "incrby", "expire"]);
 }
 
 #[test]

@@ -61,7 +61,8 @@ impl Executor {
         ctx: &mut Context,
     ) -> Result<Status, Blocked> {
         // While writes are paused, a prepare is refused at once. Transactions that have prepared may finish (guard T13).
-        let is_paused = kind == BatchKind::Prepare && ctx.shared.env.mesh.paused().is_some();
+        let is_paused = kind == BatchKind::Prepare
+            && (ctx.shared.env.mesh.paused().is_some() || replication.followers().is_draining(ctx.instant()));
         let writes = kind == BatchKind::Prepare && !is_paused;
         let invocation = Invocation { operation: Operation::Participant, writes, replica_reads: false, ..*invocation };
         let admission = self.admit(replication, &invocation, ctx)?;
@@ -183,8 +184,10 @@ impl BatchRun<'_> {
         if has_changes {
             self.executor.commit(self.replication, &self.invocation, self.admission, ctx);
             ctx.shared.transactions.writes += 1;
+            self.executor.hold_messages(self.replication, self.invocation.range, messages, ctx);
+        } else {
+            self.executor.hold_unwritten_messages(self.replication, self.invocation.range, messages, ctx);
         }
-        self.executor.hold_messages(self.replication, self.invocation.range, messages);
     }
 }
 
