@@ -146,7 +146,8 @@ fn a_new_connection_replaces_the_interests_of_the_old_one() {
 
 #[test]
 fn nothing_is_sent_without_a_dictionary() {
-    let (mut broker, mut effects) = (Broker::new(id(0), Incarnation(1)), Vec::new());
+    let mut broker = Broker::new(id(0), Incarnation(1));
+    let mut effects = Vec::new();
     broker.set_mesh(NOW, Mesh { is_enabled: false, ..mesh(2) }, &mut effects);
     broker.link_up(NOW, id(1), &mut effects);
     assert_eq!(effects, []);
@@ -238,7 +239,8 @@ fn a_key_matches_each_of_its_prefixes_among_many() {
 
 #[test]
 fn subscriptions_beyond_a_limit_are_refused_as_a_whole() {
-    let (mut broker, mut effects) = (Broker::new(id(0), Incarnation(1)), Vec::new());
+    let mut broker = Broker::new(id(0), Incarnation(1));
+    let mut effects = Vec::new();
     let longest = Bytes::from(vec![0; MAX_NAME_BYTES]);
     let cases = [
         (Topic::Channel, vec!["a".into(), vec![0; MAX_NAME_BYTES + 1].into()]),

@@ -186,11 +186,13 @@ fn a_target_has_whole_transfers_at_all_times_and_after_the_source_is_killed() {
         let mut source = Mesh::of(Plan::of(3, 2).with_spread(spread).without_learning());
         source.until_settled(0, TIMEOUT);
         let target = start_mesh(1);
-        let (at, to) = (source.nodes[0].client.clone(), &target.nodes[0].client);
+        let at = source.nodes[0].client.clone();
+        let to = &target.nodes[0].client;
         let tool = follow(&at, to, &[]);
         let (transfers, stop) = BackgroundThreads::start();
         let tellers = [0, 1, 2].map(|node| {
-            let (mut client, stop) = (connect(&source.nodes[node].client), stop.clone());
+            let mut client = connect(&source.nodes[node].client);
+            let stop = stop.clone();
             let mut random = ChaCha8Rng::seed_from_u64(node as u64);
             thread::spawn(move || {
                 let script = "redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1])";

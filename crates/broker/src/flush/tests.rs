@@ -35,8 +35,9 @@ fn publication() -> Publication {
 
 impl Network {
     fn new(subscribers: &[NodeId]) -> Self {
-        let (brokers, in_transit, steps) = (ALL.map(|node| Broker::new(node, Incarnation(1))), Vec::new(), Vec::new());
-        let mut network = Self { now: Instant(1), brokers, in_transit, stalled: None, steps, received: 0 };
+        let brokers = ALL.map(|node| Broker::new(node, Incarnation(1)));
+        let mut network =
+            Self { now: Instant(1), brokers, in_transit: Vec::new(), stalled: None, steps: Vec::new(), received: 0 };
         for node in ALL {
             network.at(node, |broker, now, effects| broker.set_mesh(now, mesh(&ALL), effects));
             for peer in ALL.into_iter().filter(|peer| *peer != node) {
