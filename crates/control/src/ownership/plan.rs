@@ -262,7 +262,7 @@ impl LeaderState {
     }
 
     /// Assigns drones that stay up to each range that restarts would leave with too few replicas to
-    /// accept writes.
+    /// accept writes. If those are too few, restarting replicas stay until they exit.
     fn assign_uncovered(&self, dictionary: &Dictionary, drones: &[Drone], plan: &mut [Vec<NodeId>]) {
         let can = |node: &NodeId| {
             dictionary
@@ -272,10 +272,13 @@ impl LeaderState {
         let stay: Vec<NodeId> = drones.iter().map(|drone| drone.node).filter(can).collect();
         let least = usize::from(dictionary.settings.min_copies).max(1);
         let mut turns = stay.iter().cycle();
-        for wanted in plan {
+        for ((_, chain), wanted) in dictionary.ranges().zip(plan) {
             while wanted.len() < least {
                 let Some(node) = turns.by_ref().take(stay.len()).find(|node| !wanted.contains(node)) else { break };
                 wanted.push(*node);
+            }
+            if (1..least).contains(&wanted.len()) {
+                wanted.extend(chain.serving().map(|it| it.node).filter(|node| self.restarting.contains(*node)));
             }
         }
     }

@@ -8,6 +8,9 @@
 //! drone stays, the whole mesh is stopping, and every chain keeps its replicas. Any one of them is
 //! then enough to start again (G27).
 //!
+//! If fewer drones stay than a write needs replicas, writes wait for the node's return. It then
+//! stays in its chains until it exits, so that they wait no longer than that.
+//!
 //! A planned stop (`stops`) is replicated, so every commander reserves that node's share, for as
 //! long as the node has asked.
 
@@ -16,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_dictionary::Dictionary;
-use keyval_messages::ownership::{Chain, Member};
+use keyval_messages::ownership::{Chain, Member, Replica};
 use keyval_types::{Incarnation, Instant, NodeId};
 
 use super::liveness::Liveness;
@@ -45,9 +48,7 @@ struct Restart {
 }
 
 impl PlannedRestarts {
-    /// Registers an incarnation that is about to exit. Returns the reply if there is nothing to wait for. If `min_copies` requires
-    /// all replicas for a write, the node stays in its chains until it exits, and is then replaced at once.
-    /// That does not hold for a planned stop, which other nodes may share.
+    /// Registers an incarnation that is about to exit. Returns the reply if there is nothing to wait for.
     pub fn begin(
         &mut self,
         now: Instant,
@@ -56,13 +57,6 @@ impl PlannedRestarts {
         dictionary: &Dictionary,
     ) -> Option<Reply> {
         let NodeIncarnation { node, incarnation } = process;
-        let needs_all_replicas = dictionary.settings.min_copies >= dictionary.settings.factor.max(2);
-        if needs_all_replicas && !dictionary.is_stopping(node) {
-            return Some((
-                requester,
-                Ok(vec!["writes need all replicas: other nodes take over after it has exited".into()]),
-            ));
-        }
         if dictionary.member(node).is_none_or(|member| member.node.incarnation != incarnation) {
             return Some((requester, Ok(vec!["no range depends on this node".into()])));
         }
@@ -115,19 +109,21 @@ impl PlannedRestarts {
             self.restarts.values_mut().for_each(|restart| restart.is_gathering = false);
         }
         let restarting: Vec<NodeId> = self.nodes();
-        let has_staying_drone =
-            dictionary.drones().any(|member| self.can_take_over_ranges(member, dictionary, liveness));
+        let staying =
+            dictionary.drones().filter(|member| self.can_take_over_ranges(member, dictionary, liveness)).count();
+        let must_leave_chains = staying >= usize::from(dictionary.settings.min_copies);
         let mut answers: Vec<Reply> = Vec::new();
         // Even a node without ranges waits for the others, so that a new commander hears from it too.
         for (node, restart) in self.restarts.iter_mut().filter(|(_, it)| !it.requesters.is_empty() && !it.is_gathering)
         {
             let may_be_final = dictionary.is_stopping(*node);
-            let has_substitute = has_staying_drone && hands_over(dictionary, *node);
+            let has_substitute = staying > 0 && hands_over(dictionary, *node);
             let (held, alone) = held_by(
                 NodeIncarnation { node: *node, incarnation: restart.incarnation },
                 dictionary,
                 liveness,
                 &restarting,
+                must_leave_chains,
             );
             if held > 0 && has_substitute && liveness.is_reachable(dictionary, *node, restart.incarnation) {
                 // The node's share of ranges is reserved for a limited time, which starts only once the node is told that it may
@@ -178,23 +174,22 @@ fn hands_over(dictionary: &Dictionary, node: NodeId) -> bool {
     dictionary.settings.factor > 1 || dictionary.is_stopping(node)
 }
 
-/// How many chains list an incarnation, and how many of those have no reachable replica, serving or loading, that is not restarting.
+/// How many chains hold up the exit of an incarnation, and how many of those have no reachable replica, serving or loading, that is
+/// not restarting. Unless the node `must_leave_chains`, a chain holds it up only until a replica that stays serves.
 fn held_by(
     process: NodeIncarnation,
     dictionary: &Dictionary,
     liveness: &Liveness,
     restarting: &[NodeId],
+    must_leave_chains: bool,
 ) -> (usize, usize) {
     if !dictionary.is_in_any_chain(process.node, process.incarnation) {
         return (0, 0);
     }
     let lists = |chain: &&Arc<Chain>| chain.replica(process.node, process.incarnation).is_some();
-    let is_alone = |chain: &&Arc<Chain>| {
-        !chain
-            .holders
-            .iter()
-            .any(|replica| !restarting.contains(&replica.node) && liveness.is_replica_reachable(dictionary, replica))
-    };
-    let held = dictionary.chains.iter().filter(lists);
+    let stays =
+        |replica: &Replica| !restarting.contains(&replica.node) && liveness.is_replica_reachable(dictionary, replica);
+    let is_alone = |chain: &&Arc<Chain>| !chain.holders.iter().any(stays);
+    let held = dictionary.chains.iter().filter(lists).filter(|chain| must_leave_chains || !chain.serving().any(stays));
     (held.clone().count(), held.filter(is_alone).count())
 }

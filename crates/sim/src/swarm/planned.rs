@@ -57,7 +57,9 @@ struct Write {
 }
 
 pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, change: PlannedChange) {
-    if !recovery::await_settled(world, nemesis) || !recovery::can_write(world) {
+    // If `min_copies` needs every drone, writes must wait until a stopped one has its copies again.
+    let absent = usize::from(change.kind == ChangeKind::Stop);
+    if !recovery::await_settled(world, nemesis) || !recovery::can_write_without(world, absent) {
         return;
     }
     let running: Vec<Host> = world.hosts().filter(|host| world.places[host.0].runs()).collect();

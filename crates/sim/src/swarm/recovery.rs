@@ -141,7 +141,12 @@ fn unswept(world: &World) -> Option<String> {
 
 /// Whether there are enough drones to satisfy `min_copies`.
 pub(super) fn can_write(world: &World) -> bool {
-    world.newest_dictionary().map_or(0, drones) >= usize::from(world.current_settings().min_copies)
+    can_write_without(world, 0)
+}
+
+/// Likewise while this many drones are away.
+pub(super) fn can_write_without(world: &World, absent: usize) -> bool {
+    world.newest_dictionary().map_or(0, drones) >= usize::from(world.current_settings().min_copies) + absent
 }
 
 /// With a memory limit, every range must accept writes again once keys have been deleted. This deletes all keys, so it runs after

@@ -151,6 +151,23 @@ fn nodes_that_stop_together_and_stay_away_leave_the_roster_with_nothing_lost() {
 }
 
 #[test]
+fn a_node_whose_replicas_the_writes_need_keeps_them_until_it_exits() {
+    for (factor, is_planned_stop) in [(2, true), (2, false), (3, true), (3, false)] {
+        let mut case = Case::new(Spread::Always, 2, factor);
+        case.mesh.order(1, Order::Configure { key: "replication.min_copies".into(), value: "2".into() });
+        if is_planned_stop {
+            case.stop(2);
+        }
+        case.mesh.run(Duration::from_secs(1));
+        let request = case.ask_to_exit(2);
+        case.mesh.run(Duration::from_secs(1));
+        assert_eq!(case.mesh.dictionary.settings.min_copies, 2);
+        assert!(case.mesh.ordered[&request].is_ok());
+        assert_eq!(case.fewest_copies(), 2, "{factor} copies");
+    }
+}
+
+#[test]
 fn no_replica_is_given_up_for_the_share_of_a_node_that_has_stopped() {
     let mut case = Case::new(Spread::Always, 5, 2);
     case.stop(5);
