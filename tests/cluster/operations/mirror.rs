@@ -220,6 +220,10 @@ fn a_target_has_whole_transfers_at_all_times_and_after_the_source_is_killed() {
             until("the target advances", TIMEOUT, || whole_balances() != before);
         }
         source.kill_all();
+        let checked = Reply::bulk("1");
+        until("the last batch is checked", TIMEOUT, || {
+            connect(to).ask(&["HGET", "keyval-mirror:{state}", "consistent"]).unwrap() == checked
+        });
         drop((transfers, tool));
         tellers.into_iter().for_each(|teller| teller.join().unwrap());
         assert_eq!(mirror(&at, to, &["--promote"]).succeeds().last()["consistent"], true);

@@ -159,3 +159,11 @@ fn promoting_a_target_reports_the_time_of_its_stored_checkpoint_which_is_of_no_o
         expect(&mut connect(to, 0), &[("DBSIZE", "2"), ("GET name", "db0")]);
     }
 }
+
+#[test]
+fn a_target_with_a_stored_checkpoint_of_one_instant_is_promoted() {
+    let target = start_mirror_target("operations-14");
+    let as_of_ms = recorded(target.folder(), "as-of.json");
+    let tool = Tool::spawn(&["mirror", "--promote", "--json", "--to", &target.nodes[0].client], &[]).succeeds();
+    assert_eq!(tool.last(), json!({ "complete": true, "consistent": true, "as_of_ms": as_of_ms }));
+}

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_engine::keyspace::updates::{Response, Update};
-use keyval_engine::rdb;
 use keyval_messages::client::Reply;
 use keyval_os::clock::wall_ms;
 use keyval_os::output::complain;
@@ -21,6 +20,7 @@ use keyval_types::{Database, RangeId, Stamp};
 
 use super::checkpoint::{self, Checkpoint, Keys, SavedRange, is_own_key};
 use super::cuts::{CutSchedule, Unwritten};
+use super::definitions::Definitions;
 use super::edit::{Basis, Dialect};
 use super::kept::{self, MAX_KEPT_BYTES};
 use super::range::Range;
@@ -32,8 +32,6 @@ use super::target::{Doubt, Target};
 use super::verify::{self, Extent};
 use super::{Error, Result, room};
 use crate::transfer::cut_over::{CutOverError, Following};
-use crate::transfer::indexes::{self, IndexDefinition};
-use crate::transfer::libraries::Code;
 use crate::transfer::progress::ProgressDisplay;
 use crate::transfer::watch::{self, TargetWatch};
 
@@ -90,12 +88,7 @@ pub struct Follower<'a> {
     /// As the checkpoint has them.
     unconfirmed: Keys,
     refusals: BTreeMap<(RangeId, Bytes), u32>,
-    /// The libraries that the target is known to have.
-    libraries: Option<Code>,
-    /// The search indexes that the target was last given.
-    indexes: Vec<IndexDefinition>,
-    /// Those indexes as the target listed them afterwards. An older release may use other words.
-    listed_indexes: Vec<IndexDefinition>,
+    definitions: Definitions,
     repairs: Vec<Repair>,
     client_writes: u64,
     /// Why a part of the last round failed.
@@ -140,9 +133,7 @@ impl<'a> Follower<'a> {
             cuts: CutSchedule::new(),
             unconfirmed: Keys::new(),
             refusals: BTreeMap::new(),
-            libraries: None,
-            indexes: Vec::new(),
-            listed_indexes: Vec::new(),
+            definitions: Definitions::default(),
             repairs: Vec::new(),
             client_writes: 0,
             trouble: None,
@@ -196,7 +187,10 @@ impl<'a> Follower<'a> {
             self.is_consistent = resumed.as_ref().is_some_and(|saved| saved.is_consistent);
             self.unwritten = Unwritten::default();
             self.unconfirmed = resumed.as_ref().map_or_else(Keys::new, |saved| saved.unconfirmed.clone());
-            (self.listed_ms, self.resumed, self.sweep, self.libraries) = (self.as_of_ms, resumed, None, None);
+            self.listed_ms = self.as_of_ms;
+            self.resumed = resumed;
+            self.sweep = None;
+            self.definitions.forget_libraries();
             self.ranges.clear();
             self.repairs.clear();
             return Ok(());
@@ -565,39 +559,6 @@ impl<'a> Follower<'a> {
         Err(Error::Key { database: edit.database, key: edit.key.clone(), why })
     }
 
-    fn copy_libraries(&mut self) -> Result<()> {
-        let theirs = self.source.server.libraries()?;
-        if self.libraries.as_ref() != Some(&theirs) && self.target.server.libraries()? != theirs {
-            let dump = rdb::encode_libraries(theirs.values());
-            self.target.server.call(0, &[&b"FUNCTION"[..], b"RESTORE", &dump, b"FLUSH"])?;
-        }
-        self.libraries = Some(theirs);
-        Ok(())
-    }
-
-    fn copy_indexes(&mut self) -> Result<()> {
-        let Some(theirs) = self.source.server.indexes()? else { return Ok(()) };
-        let target = &mut self.target.server;
-        let mut ours = target.indexes()?.unwrap_or_else(|| self.indexes.clone());
-        for index in &mut ours {
-            let is_as_listed = |listed: &IndexDefinition| listed.db == index.db && listed.arguments == index.arguments;
-            if self.listed_indexes.iter().any(is_as_listed)
-                && let Some(given) = self.indexes.iter().find(|given| given.has_name_of(index))
-            {
-                index.arguments.clone_from(&given.arguments);
-            }
-        }
-        let copied = indexes::synchronize(&theirs, &ours, &mut |database, command| target.try_call(database, command))?;
-        if let Err(why) = copied {
-            return target.excuse_indexes(why);
-        }
-        if theirs != self.indexes || theirs != ours {
-            self.listed_indexes = target.indexes()?.unwrap_or_default();
-        }
-        self.indexes = theirs;
-        Ok(())
-    }
-
     fn notice(&mut self, error: &Error) {
         if Instant::now() >= self.timers.next_notice {
             self.progress.notice(format_args!("{error}; retrying"));
@@ -665,7 +626,9 @@ impl Following for Follower<'_> {
             self.source.server.refresh_addresses();
             self.target.server.refresh_addresses();
             // A library or an index that the target refuses must not stop the copy of the keys. It fails the cut-over.
-            if let Err(error) = self.copy_libraries().and(self.copy_indexes()) {
+            let libraries = self.definitions.copy_libraries(&mut self.source.server, &mut self.target.server);
+            let indexes = self.definitions.copy_indexes(&mut self.source.server, &mut self.target.server);
+            if let Err(error) = libraries.and(indexes) {
                 self.notice(&error);
             }
         }
@@ -682,10 +645,13 @@ impl Following for Follower<'_> {
     }
 
     fn repair(&mut self) -> Result<()> {
-        self.libraries = None;
-        self.copy_libraries()
+        self.definitions.forget_libraries();
+        self.definitions
+            .copy_libraries(&mut self.source.server, &mut self.target.server)
             .map_err(|error| Error::CutOver(format!("cannot copy the function libraries: {error}")))?;
-        self.copy_indexes().map_err(|error| Error::CutOver(format!("cannot copy the search indexes: {error}")))
+        self.definitions
+            .copy_indexes(&mut self.source.server, &mut self.target.server)
+            .map_err(|error| Error::CutOver(format!("cannot copy the search indexes: {error}")))
     }
 
     fn check_ready(&mut self) -> Result<()> {

@@ -8,6 +8,7 @@
 
 mod checkpoint;
 mod cuts;
+mod definitions;
 mod edit;
 mod error;
 mod follower;

@@ -185,10 +185,11 @@ impl Target {
             batch.push((edit, command));
             bytes += command.bytes.len();
         }
-        fields.extend([unconfirmed, checkpoint::consistent_field(is_consistent && doubts.is_empty())]);
+        // Only the replies show whether all edits took effect, and this process may end before it reads them.
+        fields.extend([unconfirmed, checkpoint::consistent_field(is_consistent && batch.is_empty())]);
         doubts.extend(self.write_batch(&batch, &fields)?);
-        if is_consistent && !doubts.is_empty() {
-            self.commit(&[], &[checkpoint::consistent_field(false)])?;
+        if is_consistent && !batch.is_empty() && doubts.is_empty() {
+            self.commit(&[], &[checkpoint::consistent_field(true)])?;
         }
         // The first error of an edit is the cause of the others.
         doubts.dedup_by(|later, earlier| std::ptr::eq(later.edit, earlier.edit));
