@@ -23,8 +23,6 @@ const MAX_ABSENCE: Duration = Duration::from_secs(30);
 struct Recipient {
     incarnation: Incarnation,
     backlog: Backlog,
-    /// Whether it has ever sent its subscriptions.
-    is_known: bool,
     absent_since: Option<Instant>,
     /// The value of [`Sending::writes`] when its subscriptions were last known to be current.
     writes_when_heard: u64,
@@ -38,7 +36,6 @@ impl Recipient {
         Self {
             incarnation,
             backlog: Backlog::default(),
-            is_known: false,
             absent_since: Some(now),
             writes_when_heard: writes,
             unkept: BTreeMap::new(),
@@ -192,12 +189,15 @@ impl Broker {
             addressees.push(Addressee { node: (self.me, self.incarnation), confirmed, messages: Some(messages) });
         }
         for (peer, recipient) in &mut self.sending.recipients {
-            let messages = by_node.remove(peer);
-            if messages.is_none() && recipient.is_known {
-                continue;
-            }
             let is_away = recipient.absent_since.is_some() || !self.peers.mesh().up.contains(peer);
-            let messages = messages.filter(|_| !is_away || !recipient.backlog.has_overflowed());
+            let messages = match by_node.remove(peer) {
+                None if !is_away => continue,
+                // A peer that is away may have subscribed to the other messages.
+                Some(matched) if is_away && (matched.len() < messages.len() || recipient.backlog.has_overflowed()) => {
+                    None
+                }
+                matched => matched,
+            };
             if messages.is_none() {
                 recipient.unkept.insert(write.log, write.sequence);
             }
@@ -271,7 +271,7 @@ impl Broker {
         for (peer, incarnation) in alive.into_iter().filter(|(peer, _)| *peer != self.me) {
             let mut recipient = Recipient::new(incarnation, self.sending.writes, now);
             if let Some(connected) = self.peers.listening_incarnation(peer) {
-                recipient = Recipient { incarnation: connected, is_known: true, absent_since: None, ..recipient };
+                recipient = Recipient { incarnation: connected, absent_since: None, ..recipient };
             }
             self.sending.recipients.entry(peer).or_insert(recipient);
         }
@@ -299,7 +299,6 @@ impl Broker {
         }
         let number = self.sending.next_frame();
         let recipient = self.sending.recipients.get_mut(&peer).expect("it was just found");
-        recipient.is_known = true;
         recipient.absent_since = None;
         let mut unknown = Vec::new();
         if recipient.writes_when_heard < writes {

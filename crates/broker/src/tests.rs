@@ -352,6 +352,21 @@ fn a_client_that_has_subscribed_unheard_is_disconnected_if_a_write_has_published
 }
 
 #[test]
+fn a_client_that_has_subscribed_unheard_is_disconnected_if_the_head_fails_before_it_hears_of_that() {
+    let mut network = Network::new(3);
+    network.subscribe(1, 7, Topic::Channel, "old");
+    network.disconnect(0, 1);
+    network.subscribe(1, 8, Topic::Channel, "new");
+    for (channels, is_kept) in [(&["old"][..], true), (&["new"], false), (&["old", "new"], false)] {
+        let messages: Vec<_> = channels.iter().copied().map(publication).collect();
+        let addressees = network.brokers[0].addressees(write(1), &messages);
+        assert!(matches!(&addressees[..], [it] if it.messages.is_some() == is_kept), "{channels:?}");
+    }
+    network.announce(2, repeated(1, Announcement::Forgotten(write(1))));
+    assert!(network.disconnected.contains(&8));
+}
+
+#[test]
 fn a_node_that_was_declared_dead_disconnects_its_subscribers_before_they_get_a_later_message() {
     let mut network = Network::new(2);
     network.subscribe(1, 7, Topic::Channel, "a");
