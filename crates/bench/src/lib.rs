@@ -156,7 +156,7 @@ enum RunPart {
     Failover,
     /// Transactions, scripts and multi-key commands over several ranges of three nodes, against Valkey with a replica.
     CrossRange,
-    /// A bulk load that alternates HSET and LPUSH on one connection, in causal order against the order by slot.
+    /// Pipelines on six nodes and on one, in strict order against causal order.
     Ordering,
     /// Single and multi-key commands on a packed and a spread mesh with one and four workers, against Valkey with a replica.
     Layouts,

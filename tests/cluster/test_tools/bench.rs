@@ -111,8 +111,8 @@ fn the_default_settings_are_measured_and_get_a_table_of_their_own() {
 
 #[test]
 fn a_bulk_load_is_measured_in_both_orders() {
-    let text = measure("ordering", "one node pipeline=50 connections");
-    assert_has(&text, &["relative to slot", "| HSET and LPUSH on one node | 50 |"]);
+    let text = measure("ordering", "LPUSH on one node pipeline=100 connections");
+    assert_has(&text, &["relative to causal", "| HSET and LPUSH on one node | 100 | 50 |"]);
 }
 
 #[test]
