@@ -139,7 +139,7 @@ impl World {
         let spec = admit(&self.state, words)?;
         let published = self.view.published.clone().expect("this mesh is known");
         let own = headed_ranges(&published, NodeId(1));
-        let reach = if self.view.door == PortKind::Plain { Reach::Mesh } else { Reach::Node(&own) };
+        let reach = if self.view.door == PortKind::Plain { Reach::Mesh } else { Reach::of(&own) };
         Ok(match plan(spec, words.into(), RANGES.into(), reach)? {
             Plan::Connection => {
                 self.refresh_view(spec.name);

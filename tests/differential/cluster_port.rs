@@ -90,7 +90,7 @@ fn results<S: Read + Write>(primaries: &mut [Connection<S>]) -> Vec<String> {
     CASES.iter().map(run).collect()
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out until {what}");

@@ -5,6 +5,7 @@
 mod acl;
 mod blocking;
 mod cluster_port;
+mod cluster_roles;
 mod compare;
 mod config;
 mod generator;

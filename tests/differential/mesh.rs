@@ -48,16 +48,22 @@ impl Mesh {
         Self::start_with(size, "never").like_valkey()
     }
 
-    fn like_valkey(self) -> Self {
+    /// Has the mesh report the Redis version that Valkey does.
+    pub fn like_valkey(self) -> Self {
         assert!(!self.connect(0).call("CONFIG SET redis-version 7.2.4").is_error());
         self
     }
 
     /// Starts a mesh with this `placement.spread`, which reports its default version.
     pub fn start_with(size: usize, spread: &str) -> Self {
+        Self::start_with_copies(size, size, spread)
+    }
+
+    /// Likewise, with this replication factor.
+    pub fn start_with_copies(size: usize, copies: usize, spread: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut mesh = Self { nodes: Vec::new(), folder, verify_timeout: Duration::ZERO };
-        (0..size).for_each(|_| mesh.add_node(size, spread));
+        (0..size).for_each(|_| mesh.add_node(copies, spread));
         let deadline = Instant::now() + START_TIMEOUT;
         while !(0..size).all(|node| mesh.is_ready(node)) {
             assert!(Instant::now() < deadline, "the mesh is not ready: {:?}", mesh.ctl(0, "status"));
@@ -127,7 +133,8 @@ impl Mesh {
         self.nodes.iter().map(|node| Self::connect_to(&node.cluster)).collect()
     }
 
-    fn connect_to(address: &str) -> Connection<TcpStream> {
+    /// Connects to any port.
+    pub fn connect_to(address: &str) -> Connection<TcpStream> {
         let stream = TcpStream::connect(address).expect("the node listens");
         stream.set_read_timeout(Some(REPLY_TIMEOUT)).expect("a timeout");
         stream.set_nodelay(true).expect("a socket option");
@@ -172,6 +179,6 @@ fn binary() -> String {
 /// An address below the ephemeral ports, which outgoing connections cannot take before the node binds it.
 pub fn free_address() -> String {
     static NEXT_PORT: AtomicU16 = AtomicU16::new(25_150);
-    let mut addresses = (0..50).map(|_| format!("127.0.0.1:{}", NEXT_PORT.fetch_add(1, Ordering::Relaxed)));
+    let mut addresses = (0..100).map(|_| format!("127.0.0.1:{}", NEXT_PORT.fetch_add(1, Ordering::Relaxed)));
     addresses.find(|address| TcpListener::bind(address).is_ok()).expect("a free port")
 }

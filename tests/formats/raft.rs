@@ -280,3 +280,18 @@ fn the_event_history_keeps_its_bytes() {
         .check(case("Dictionary/history", (dictionary, Arc::new(history))), encode, decode)
         .finish();
 }
+
+#[test]
+fn the_slot_map_keeps_its_bytes() {
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::SLOT_OWNERS, MESH, settings(), candidate(A));
+    apply(&mut dictionary, &Command::Admit(candidate(B)));
+    let ranges = [A, B].repeat(dictionary.sharded_ranges() / 2);
+    let owners = keyval_messages::node::SlotOwners { drones: [(A, 100), (B, 100)].into(), ranges };
+    let proposal = keyval_messages::node::Proposal::AssignSlots(owners);
+    dictionary.apply_proposal(&proposal);
+    assert_eq!(dictionary.primary_of(RangeId(1)), Some(A), "the founder stands in until the owner is up");
+    Golden::open("slots.txt")
+        .cbor(case("Proposal::AssignSlots", proposal))
+        .cbor(case("Dictionary/slots", dictionary))
+        .finish();
+}

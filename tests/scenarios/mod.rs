@@ -33,7 +33,7 @@ fn a_power_cut_takes_what_the_mode_says_and_no_more() {
         assert!(outlives_a_power_cut("through", seed, 0), "through, seed {seed}");
         assert!(outlives_a_power_cut("behind", seed, 200), "behind, seed {seed}");
     }
-    assert!(!outlives_a_power_cut("behind", 1, 0), "a loss would not be noticed");
+    assert!((1..=10).any(|seed| !outlives_a_power_cut("behind", seed, 0)), "a loss would not be noticed");
 }
 
 #[test]

@@ -9,7 +9,6 @@ use keyval_engine::commands::glob;
 use keyval_messages::pubsub::{Announcement, Publication, Topic};
 use keyval_types::NodeId;
 
-use super::slot_events::Origin;
 use super::{Broker, ChangeMark, Effect, Listeners, Push, Scope, TRACKING};
 
 /// The limit on glob-matching steps for one name against many patterns, or many names against one. Beyond it nothing matches.
@@ -35,18 +34,18 @@ impl Matcher {
 impl Broker {
     /// Sends a message only to the subscribers on this node.
     pub fn publish_locally(&self, publication: &Publication, effects: &mut Vec<Effect>) {
-        self.push_to_subscribers(publication, Origin::ThisNode, effects);
+        self.push_to_subscribers(publication, effects);
     }
 
-    pub(super) fn push_to_subscribers(&self, publication: &Publication, origin: Origin, effects: &mut Vec<Effect>) {
+    pub(super) fn push_to_subscribers(&self, publication: &Publication, effects: &mut Vec<Effect>) {
         for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
-            self.push_message((publication, origin), pattern, listeners, effects);
+            self.push_message(publication, pattern, listeners, effects);
         }
     }
 
     pub(super) fn push_message(
         &self,
-        (publication, origin): (&Publication, Origin),
+        publication: &Publication,
         pattern: Option<&Bytes>,
         listeners: &Listeners,
         effects: &mut Vec<Effect>,
@@ -54,16 +53,19 @@ impl Broker {
         if listeners.clients.is_empty() {
             return;
         }
-        let clients = match self.slot_events.excluded(publication, origin, self.me) {
-            Some(excluded) => Arc::new(&*listeners.clients - excluded),
-            None => Arc::clone(&listeners.clients),
-        };
+        let limited = self.slot_events.receivers(publication, listeners, self.me);
+        let clients = limited.map_or_else(|| Arc::clone(&listeners.clients), Arc::new);
         effects.push(Effect::PushToAll(clients, Push::Message(publication.clone(), pattern.cloned())));
     }
 
     /// How many subscribers in the mesh a message would reach.
     pub fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
-        self.subscribers(is_sharded, channel).map(|(_, listeners)| listeners.count(Scope::Mesh)).sum()
+        self.receivers_in(Scope::Mesh, is_sharded, channel)
+    }
+
+    /// How many of those are within a scope.
+    pub fn receivers_in(&self, scope: Scope, is_sharded: bool, channel: &[u8]) -> usize {
+        self.subscribers(is_sharded, channel).map(|(_, listeners)| self.count(listeners, scope)).sum()
     }
 
     /// The names of a topic that have listeners and match a pattern.
@@ -121,11 +123,11 @@ impl Broker {
     }
 
     /// Pushes a message, invalidation or `MONITOR` line to the clients of this node that listen for it.
-    pub(super) fn deliver(&mut self, announcement: &Announcement, origin: Origin, effects: &mut Vec<Effect>) {
+    pub(super) fn deliver(&mut self, announcement: &Announcement, effects: &mut Vec<Effect>) {
         match announcement {
-            Announcement::Published(publication) => self.push_to_subscribers(publication, origin, effects),
+            Announcement::Published(publication) => self.push_to_subscribers(publication, effects),
             Announcement::Written(write, messages) if self.reception.admit_write(*write) => {
-                messages.iter().for_each(|message| self.push_to_subscribers(message, origin, effects));
+                messages.iter().for_each(|message| self.push_to_subscribers(message, effects));
             }
             Announcement::Forgotten(write) if self.reception.admit_write(*write) => {
                 self.disconnect_subscribers(effects)

@@ -105,6 +105,10 @@ pub enum Scope {
     Mesh,
     /// The subscriptions of this node's clients only.
     Node,
+    /// Those that this node's cluster port reports: all but the replica port's.
+    Primary,
+    /// Those of the replica port's clients.
+    Replica,
 }
 
 /// What `INFO` reports of a node's own clients.
@@ -133,11 +137,6 @@ struct Listeners {
 impl Listeners {
     fn is_empty(&self) -> bool {
         self.clients.is_empty() && self.nodes.is_empty()
-    }
-
-    fn count(&self, scope: Scope) -> usize {
-        let remote = self.nodes.values().filter(|_| scope == Scope::Mesh);
-        self.clients.len() + remote.map(|clients| *clients as usize).sum::<usize>()
     }
 }
 
@@ -296,12 +295,12 @@ impl Broker {
     /// The channels, patterns or prefixes of one kind that have subscribers, in sorted order.
     pub fn names(&self, topic: Topic, scope: Scope) -> impl Iterator<Item = &Bytes> {
         let all = self.listeners[topic as usize].iter();
-        all.filter(move |(_, listeners)| listeners.count(scope) > 0).map(|(name, _)| name)
+        all.filter(move |(_, listeners)| self.count(listeners, scope) > 0).map(|(name, _)| name)
     }
 
     /// How many clients listen to exactly this name.
     pub fn listeners(&self, topic: Topic, name: &[u8], scope: Scope) -> usize {
-        self.listeners[topic as usize].get(name).map_or(0, |listeners| listeners.count(scope))
+        self.listeners[topic as usize].get(name).map_or(0, |listeners| self.count(listeners, scope))
     }
 
     /// Whether any client of the mesh uses `CLIENT TRACKING`, so that this node's heads must send invalidations.
@@ -321,6 +320,16 @@ impl Broker {
             names: Topic::ALL.map(|topic| self.names(topic, Scope::Node).count()),
             tracked_keys: self.read_keys.keys(),
             tracked_items: self.read_keys.items(),
+        }
+    }
+
+    fn count(&self, Listeners { clients, nodes }: &Listeners, scope: Scope) -> usize {
+        let at_replica = || clients.intersection(&self.slot_events.replica_clients).count();
+        match scope {
+            Scope::Mesh => clients.len() + nodes.values().map(|clients| *clients as usize).sum::<usize>(),
+            Scope::Node => clients.len(),
+            Scope::Primary => clients.len() - at_replica(),
+            Scope::Replica => at_replica(),
         }
     }
 

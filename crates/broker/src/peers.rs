@@ -10,7 +10,6 @@ use keyval_messages::pubsub::{Interest, Topic};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
 
 use super::reception::has_lost_writes;
-use super::slot_events::Origin;
 use super::{Broker, Effect, MESSAGES, Scope};
 use keyval_dictionary::Dictionary;
 
@@ -114,7 +113,7 @@ impl Peers {
 impl Broker {
     /// Follows a new dictionary. The messages of writes that have lost all their replicas are lost too.
     pub fn adopt(&mut self, now: Instant, dictionary: &Arc<Dictionary>, effects: &mut Vec<Effect>) {
-        let before = self.slot_events.dictionary.replace(Arc::clone(dictionary));
+        let before = self.slot_events.adopt(dictionary, self.me);
         if !self.clients.is_empty() && before.is_some_and(|before| has_lost_writes(&before, dictionary)) {
             self.disconnect_subscribers(effects);
         }
@@ -206,10 +205,10 @@ impl Broker {
                 }
             }
             BrokerMessage::Flush(step) => self.on_flush_step(now, peer, step, effects),
-            BrokerMessage::Announce(all) => all.iter().for_each(|it| self.deliver(it, Origin::Peer, effects)),
+            BrokerMessage::Announce(all) => all.iter().for_each(|it| self.deliver(it, effects)),
             BrokerMessage::Messages { number, wants_receipt, announcements } => {
                 if self.reception.admit_frame((peer, incarnation), number) {
-                    announcements.iter().for_each(|it| self.deliver(it, Origin::Peer, effects));
+                    announcements.iter().for_each(|it| self.deliver(it, effects));
                 }
                 effects.extend(wants_receipt.then_some(Effect::Request(peer, BrokerMessage::Received(number))));
             }

@@ -9,7 +9,6 @@ use keyval_messages::pubsub::{Addressee, Announcement, Interest, LogId, Publicat
 use keyval_types::{Incarnation, Instant, NodeId, Sequence};
 
 use super::backlog::{Backlog, Frame, MAX_BACKLOG_BYTES, Subscription};
-use super::slot_events::Origin;
 use super::{Broker, Effect, MESSAGES, Scope};
 
 /// Announcements for the same peer are batched into frames of up to this size. The messages of one write stay together.
@@ -113,9 +112,9 @@ impl Broker {
         let mut count = 0;
         let mut peers = Vec::new();
         for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
-            count += listeners.count(Scope::Mesh);
+            count += self.count(listeners, Scope::Mesh);
             peers.extend(listeners.nodes.keys());
-            self.push_message((&publication, Origin::ThisNode), pattern, listeners, effects);
+            self.push_message(&publication, pattern, listeners, effects);
         }
         peers.sort_unstable();
         peers.dedup();
@@ -131,7 +130,7 @@ impl Broker {
         let mut invalidations = Frames::default();
         let mut messages = Frames::default();
         for announcement in announcements {
-            self.deliver(announcement, Origin::ThisNode, effects);
+            self.deliver(announcement, effects);
             match announcement {
                 Announcement::Published(message) => {
                     let peers = self.messages_by_node(std::slice::from_ref(message)).into_keys();
@@ -139,7 +138,7 @@ impl Broker {
                 }
                 Announcement::Written(write, written) => self.add_write(*write, written, &mut messages),
                 Announcement::Repeated(to, repeated) if *to == (self.me, self.incarnation) => {
-                    self.deliver(repeated, Origin::ThisNode, effects);
+                    self.deliver(repeated, effects);
                 }
                 Announcement::Repeated((peer, incarnation), repeated) => {
                     if self.sending.recipients.get(peer).is_some_and(|it| it.incarnation == *incarnation) {

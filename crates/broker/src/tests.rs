@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use keyval_dictionary::Dictionary;
+use keyval_dictionary::test_support::candidate;
 use keyval_messages::pubsub::{Announcement, LogId, WritePosition};
-use keyval_types::{RangeId, Sequence, ShardId};
+use keyval_types::{MeshId, RangeId, Sequence, ShardId};
 
 use super::*;
 
@@ -253,23 +255,44 @@ fn subscriptions_beyond_a_limit_are_refused_as_a_whole() {
     assert_eq!((broker.stats(), effects), (Stats::default(), Vec::new()));
 }
 
+/// Makes node 0 the primary of all slots.
+fn adopt_single_primary(network: &mut Network) {
+    let settings = keyval_messages::ownership::MeshSettings { ranges: 16, ..Default::default() };
+    let dictionary = Arc::new(Dictionary::bootstrap(MeshId(1), settings, candidate(0, 1)));
+    network.brokers.iter_mut().for_each(|broker| _ = broker.slot_events.adopt(&dictionary, broker.me));
+}
+
 #[test]
-fn a_cluster_client_receives_only_the_keyspace_events_of_its_node_and_all_other_messages() {
+fn a_cluster_client_receives_only_the_keyspace_events_of_its_primary_and_all_other_messages() {
     let mut network = Network::new(2);
+    adopt_single_primary(&mut network);
     for (node, client) in [(0, 1), (1, 2), (1, 3)] {
         network.subscribe(node, client, Topic::Pattern, "*");
     }
-    network.brokers[0].limit_to_own_slots(1);
-    network.brokers[1].limit_to_own_slots(2);
+    network.brokers[0].limit_to_own_slots(1, Arc::default());
+    network.brokers[1].limit_to_own_slots(2, Arc::default());
     let mut receivers = |channel: &'static str| {
-        network.at(0, |broker, effects| broker.announce(&[Announcement::Published(publication(channel))], effects));
-        network.take_pushes().into_iter().map(|(client, _)| client).collect::<Vec<_>>()
+        network.announce(0, Announcement::Published(publication(channel)));
+        network.take_receivers()
     };
     for channel in ["__keyspace@0__:k", "__keyspace@0__:", "__keyevent@0__:set"] {
         assert_eq!(receivers(channel), [1, 3], "{channel}");
     }
     for channel in ["news", "__keyspace@", "__keyspace@__:k", "__keyspace@0", "__keyother@0__:k"] {
         assert_eq!(receivers(channel), [1, 2, 3], "{channel}");
+    }
+}
+
+#[test]
+fn a_cluster_client_keeps_its_first_slots_until_their_new_primary_has_a_subscriber() {
+    let mut network = Network::new(2);
+    adopt_single_primary(&mut network);
+    let channel = "__keyevent@0__:set";
+    for (node, client) in [(1, 7), (0, 8)] {
+        network.subscribe(node, client, Topic::Channel, channel);
+        network.brokers[node].limit_to_own_slots(client, Arc::new((0..16).map(RangeId).collect()));
+        network.announce(0, Announcement::Published(publication(channel)));
+        assert_eq!(network.take_receivers(), [client]);
     }
 }
 

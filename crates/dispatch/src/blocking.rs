@@ -71,12 +71,7 @@ pub enum Input {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Submits a request to the router, as the router session in [`RangeRequest::session`]. Its reply is an [`Input::Reply`].
-    Send {
-        /// The request.
-        request: RangeRequest,
-        /// Whether the cluster port may answer with `MOVED`. Only the first request may be, since the client waits here afterwards.
-        may_redirect: bool,
-    },
+    Send(RangeRequest),
     /// Likewise submits a request whose reply is dropped.
     Notify(RangeRequest),
     /// Has the router refuse the client's requests that are not on their way to a head.
@@ -288,7 +283,6 @@ impl BlockingCommand {
     }
 
     fn send(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        let may_redirect = self.next_attempt == self.id.first_attempt;
         let request = match self.step {
             Step::Attempt => {
                 let attempt = self.request(BlockingStep::Attempt(self.next_attempt), self.writes);
@@ -300,7 +294,7 @@ impl BlockingCommand {
                 RangeRequest { session: !self.id.client, ..self.request(BlockingStep::Await(self.hold(now)), false) }
             }
         };
-        effects.push(Effect::Send { request, may_redirect });
+        effects.push(Effect::Send(request));
     }
 
     /// How long the next `Await` is held. A command that is not confirmed makes another attempt when its timeout has passed.

@@ -10,7 +10,6 @@ pub(crate) mod roles;
 use bytes::Bytes;
 
 use self::maps::{Map, own_id, runs_by_node, shard_id};
-pub use self::roles::{followed_by, has_single_head, heads_a_slot};
 use super::action::{CommandOutcome, ran};
 use super::help::help;
 use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
@@ -59,14 +58,14 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
 const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|slots",
-        summary: "Returns the mapping of slots to their heads.",
-        work: Work::Connection(|state, view, _| ran(Map::of(view).map(|map| map.slots(state.readonly)))),
+        summary: "Returns the mapping of slots to their primaries.",
+        work: Work::Connection(|_, view, _| ran(Map::of(view).map(|map| map.slots()))),
         ..MAP
     },
     Spec {
         name: "cluster|shards",
         since: "7.0.0",
-        summary: "Returns each head with its slots.",
+        summary: "Returns each primary with its slots.",
         work: Work::Connection(|_, view, _| ran(Map::of(view).map(|map| map.shards()))),
         ..MAP
     },

@@ -1,7 +1,7 @@
 //! `SELECT`, and the plan for a command in the selected database.
 //!
 //! A pinned database is planned like a sharded one with a single range, except that its keys need not share a slot. On the cluster
-//! port, a command without keys still covers only what this node heads, because cluster clients send it to every node.
+//! port, a command without keys still covers only the ranges of this primary, because cluster clients send it to every node.
 //!
 //! A command on all keys of database 0 carries the version of the key groups, so that a head can refuse a plan that misses a range.
 
@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keyval_dictionary::Dictionary;
-use keyval_engine::commands::groups::{GroupTable, Locator};
+use keyval_engine::commands::groups::{GroupTable, Locator, ScanOrder};
+use keyval_engine::commands::scan::Scan;
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
@@ -96,10 +97,25 @@ impl Planning<'_> {
     pub fn plan(self, spec: &Spec, arguments: CommandArgsVec) -> Result<Plan, Reply> {
         let is_atomic = matches!(spec.work, Work::Data(Route::Every(_), _) | Work::Walk(_))
             && matches!(spec.name, "keys" | "dbsize" | "flushdb" | "flushall")
-            && matches!(self.reach, Reach::Mesh)
+            && self.reach.is_mesh()
             && !self.runs.has_damage()
             && !planted::is(Bug::ShardsApart);
-        if is_atomic { self.plan_atomic(spec, arguments) } else { self.plan_in_parts(spec, arguments) }
+        if is_atomic {
+            return self.plan_atomic(spec, arguments);
+        }
+        match self.reach {
+            Reach::Node { losses, .. } if spec.name == "scan" && self.is_widened(&arguments, losses) => {
+                let ranges: Vec<RangeId> = (0..self.planner.layout.total as u16).map(RangeId).collect();
+                Planning { reach: Reach::Node { ranges: &ranges, losses }, ..self }.plan_in_parts(spec, arguments)
+            }
+            _ => self.plan_in_parts(spec, arguments),
+        }
+    }
+
+    /// Whether a primary's `SCAN` must cover all slots, because it may have lost some since the scan began.
+    fn is_widened(self, arguments: &[Bytes], losses: u64) -> bool {
+        let cursor = Scan::parse(Args(&arg_list(arguments))).map_or(0, |scan| scan.cursor);
+        ScanOrder::for_primary(self.planner.locator(), self.planner.departures(), losses, cursor).1
     }
 
     /// Sends the command's parts only as probes, if it has several.
@@ -127,7 +143,9 @@ impl Planning<'_> {
         }
         let goes_by_slots = matches!(spec.name, "dbsize" | "keys" | "scan" | "flushdb" | "flushall");
         match (reach, planner.table.filter(|table| goes_by_slots && !table.groups().is_empty())) {
-            (Reach::Node(headed), Some(table)) => planner.plan_own_slots(spec, arguments, headed, table),
+            (Reach::Node { ranges, losses }, Some(table)) => {
+                planner.plan_own_slots(spec, arguments, ranges, losses, table)
+            }
             _ => planner.plan_versioned(spec, arguments, reach, runs),
         }
     }
@@ -166,21 +184,23 @@ impl<'a> Planner<'a> {
         Planning { planner: self, reach, runs: Runs::NONE }.plan(spec, arguments)
     }
 
-    /// Plans a command on the cluster port for the keys of the slots that this node heads, including those in groups.
+    /// Plans a command on the cluster port for the keys of its slots, including those in groups.
     fn plan_own_slots(
         self,
         spec: &Spec,
         arguments: CommandArgsVec,
-        headed: &[RangeId],
+        own: &[RangeId],
+        losses: u64,
         table: &GroupTable,
     ) -> Result<Plan, Reply> {
-        let ungrouped: Vec<RangeId> = headed.iter().copied().filter(|range| table.of_range(*range).is_none()).collect();
-        let Some(slots) = OwnSlots::new(self.layout.sharded, headed) else {
-            return self.plan_versioned(spec, arguments, Reach::Node(&ungrouped), Runs::NONE);
+        let ungrouped: Vec<RangeId> = own.iter().copied().filter(|range| table.of_range(*range).is_none()).collect();
+        let Some(slots) = OwnSlots::new(self.layout.sharded, own) else {
+            return self.plan_versioned(spec, arguments, Reach::Node { ranges: &ungrouped, losses }, Runs::NONE);
         };
         let pattern = arguments.get(1).cloned();
         let ranges = if spec.name == "scan" { slots.ranges_with(table) } else { ungrouped };
-        let (task, whole) = match (spec.name, self.plan_versioned(spec, arguments, Reach::Node(&ranges), Runs::NONE)?) {
+        let reach = Reach::Node { ranges: &ranges, losses };
+        let (task, whole) = match (spec.name, self.plan_versioned(spec, arguments, reach, Runs::NONE)?) {
             ("scan", Plan::Walk(mut walk)) => {
                 walk.keep_slots(slots);
                 return Ok(Plan::Walk(walk));
@@ -216,6 +236,10 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
+    fn departures(self) -> u64 {
+        self.table.filter(|_| self.layout.database == Database::ZERO).map_or(0, GroupTable::departures)
+    }
+
     pub(super) fn database_of(self, range: RangeId) -> Database {
         range.pinned_database(self.layout.sharded).unwrap_or_default()
     }
@@ -234,10 +258,7 @@ impl<'a> Planner<'a> {
             }
             ("mesh|stamps", _) => plan(spec, arguments, layout.total, reach),
             ("mesh|follow", _) => plan_follow(spec, arguments, self),
-            ("scan", _) => {
-                let table = self.table.filter(|_| layout.database == Database::ZERO);
-                scan(arguments, locator, table.map_or(0, GroupTable::departures), reach, runs)
-            }
+            ("scan", _) => scan(arguments, locator, self.departures(), reach, runs),
             (_, KeyMap::Pinned(range)) => plan_pinned(spec, arguments, range, reach),
             (_, KeyMap::Sharded(_)) => plan_by(spec, arguments, locator, reach, runs),
         }
@@ -255,7 +276,7 @@ impl<'a> Planner<'a> {
         let leaves_group = || call.leaves_slot(self.locator()) && !call.leaves_slot(layout.map.into());
         match reach {
             Reach::Mesh if route == Route::Keys => self.address_for(call),
-            Reach::Node(_) if layout.map.shared_range(call.keys()).is_err() => None,
+            Reach::Node { .. } if layout.map.shared_range(call.keys()).is_err() => None,
             _ => (call.leaves_database(layout.database) || leaves_group())
                 .then_some(Address::Coordinator(layout.database)),
         }
@@ -286,7 +307,7 @@ fn plan_pinned(spec: &Spec, arguments: CommandArgsVec, range: RangeId, reach: Re
         }
         Work::Data(Route::Keys, _) => return Ok(one(spec, arguments, range)),
         Work::Data(..) if spec.group == "cluster" => return Err(Reply::error("ERR a pinned database has no slots")),
-        Work::Data(Route::Every(_), _) if !reach.covers(range) => Reach::Node(&[]),
+        Work::Data(Route::Every(_), _) if !reach.covers(range) => Reach::of(&[]),
         Work::Data(..) => Reach::Mesh,
         _ => return plan_by(spec, arguments, KeyMap::Pinned(range).into(), reach, Runs::NONE),
     };
@@ -335,19 +356,19 @@ mod tests {
 
     #[test]
     fn any_keys_of_a_pinned_database_go_to_its_range_on_both_ports() {
-        for reach in [Reach::Mesh, Reach::Node(&[])] {
+        for reach in [Reach::Mesh, Reach::of(&[])] {
             for line in ["GET a", "RENAME a b", "MSET a 1 b 2", "MSETNX a 1 b 2", "DEL a b c"] {
                 assert_eq!(targets(line, 1, reach), Ok(vec![ONE.0]), "{line}");
             }
             assert_eq!(targets("MSET a 1 b", 1, reach), Err(errors::wrong_number("mset")));
         }
         assert_eq!(targets("RENAME a b", 0, Reach::Mesh), Ok(vec![Address::Coordinator(Database::ZERO).id().0]));
-        assert_eq!(targets("RENAME a b", 0, Reach::Node(&[])), Err(errors::cross_slot()));
+        assert_eq!(targets("RENAME a b", 0, Reach::of(&[])), Err(errors::cross_slot()));
     }
 
     #[test]
     fn commands_without_keys_cover_the_selected_database_and_flushall_covers_all() {
-        let headed = Reach::Node(&[RangeId(3), ONE]);
+        let headed = Reach::of(&[RangeId(3), ONE]);
         for line in ["DBSIZE", "FLUSHDB", "SCAN 0"] {
             assert_eq!(targets(line, 0, Reach::Mesh), Ok((0..16).collect()), "{line}");
             assert_eq!(targets(line, 2, Reach::Mesh), Ok(vec![17]), "{line}");

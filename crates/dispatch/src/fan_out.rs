@@ -2,31 +2,35 @@
 
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_messages::response::ErrorCode;
 use keyval_types::RangeId;
 
 /// The ranges that a command may cover, which depends on the client's port.
 #[derive(Clone, Copy, Debug)]
 pub enum Reach<'a> {
-    /// The client port, and the cluster port while all slots have the same head: all ranges.
+    /// The client port, and the cluster port of the only primary: all ranges.
     Mesh,
-    /// The cluster port: the ranges that this node heads, in order.
-    Node(&'a [RangeId]),
+    /// The cluster port or the replica port.
+    Node {
+        /// The ranges of the port's primary, in order.
+        ranges: &'a [RangeId],
+        /// How often that has lost slots.
+        losses: u64,
+    },
 }
 
-impl Reach<'_> {
+impl<'a> Reach<'a> {
+    /// The reach of a primary that has always had these ranges.
+    pub const fn of(ranges: &'a [RangeId]) -> Self {
+        Self::Node { ranges, losses: 0 }
+    }
+
     pub(super) fn covers(self, range: RangeId) -> bool {
-        !matches!(self, Self::Node(headed) if headed.binary_search(&range).is_err())
+        !matches!(self, Self::Node { ranges, .. } if ranges.binary_search(&range).is_err())
     }
 
-    /// Whether a range that turns out to have another head counts as empty.
-    pub(super) fn skips_moved(self) -> bool {
-        matches!(self, Self::Node(_))
+    pub(super) fn is_mesh(self) -> bool {
+        matches!(self, Self::Mesh)
     }
-}
-
-pub(super) fn is_moved(reply: &Reply) -> bool {
-    ErrorCode::of(reply) == Some(ErrorCode::Moved)
 }
 
 /// Moves the keys of one range's scan reply into `found`. Returns the range's next cursor, which is 0 at its end.

@@ -11,7 +11,7 @@ use keyval_types::{Address, Database};
 
 use super::atomic::Atomic;
 pub use super::fan_out::Step;
-use super::fan_out::{Reach, is_moved, take_step};
+use super::fan_out::{Reach, take_step};
 use super::glob;
 use super::own_slots::OwnSlots;
 use super::runs::{Run, Runs};
@@ -59,8 +59,6 @@ pub(super) const COMMANDS: &[Spec] = &[
 pub struct KeyWalk {
     goal: Goal,
     pattern: Option<Bytes>,
-    /// Whether a range that this node no longer heads counts as empty.
-    skips_moved: bool,
     unvisited: Vec<Run>,
     /// The scans of the current round.
     open: Vec<Cursor>,
@@ -110,12 +108,10 @@ impl KeyWalk {
         if pattern.as_ref().is_some_and(|pattern| pattern.len() > glob::LONGEST) {
             return Err(glob::too_long().into());
         }
-        let skips_moved = reach.skips_moved();
-        let may_miss = goal == Goal::Random && locator.is_moving() && !skips_moved;
+        let may_miss = goal == Goal::Random && locator.is_moving() && reach.is_mesh();
         Ok(Self {
             goal,
             pattern,
-            skips_moved,
             unvisited: runs.of_database(locator, reach),
             open: Vec::new(),
             found: Vec::new(),
@@ -148,7 +144,6 @@ impl KeyWalk {
         Self {
             goal: Goal::Matching,
             pattern: None,
-            skips_moved: true,
             unvisited: Vec::new(),
             open: Vec::new(),
             found: Vec::new(),
@@ -204,7 +199,6 @@ impl KeyWalk {
                     0 => {}
                     position => self.open.push(Cursor { position, ..cursor }),
                 },
-                moved if self.skips_moved && is_moved(&moved) => {}
                 error => return Step::Reply(error),
             }
         }
@@ -276,7 +270,7 @@ mod tests {
     use keyval_engine::commands::{KeyMap, errors, execute};
     use keyval_engine::keyspace::Keyspace;
     use keyval_messages::chain::{Change, Value};
-    use keyval_types::{Now, RangeId, Slot};
+    use keyval_types::{Now, RangeId};
 
     use super::*;
 
@@ -344,20 +338,11 @@ mod tests {
     }
 
     #[test]
-    fn an_error_ends_a_walk_but_a_moved_range_is_empty_on_the_cluster_port() {
-        let step_after = |reply| {
-            let mut walk = KeyWalk::new(
-                Goal::Matching,
-                &[],
-                KeyMap::Sharded(RANGES).into(),
-                Reach::Node(&[RangeId(1)]),
-                Runs::NONE,
-            )
-            .expect("no pattern");
-            walk.begin(1);
-            walk.advance(vec![reply])
-        };
-        assert_eq!(step_after(errors::try_again()), Step::Reply(errors::try_again()));
-        assert_eq!(step_after(errors::moved(Slot(1), "a:1")), Step::Reply(Reply::Array(Vec::new())));
+    fn an_error_ends_a_walk() {
+        let mut walk =
+            KeyWalk::new(Goal::Matching, &[], KeyMap::Sharded(RANGES).into(), Reach::of(&[RangeId(1)]), Runs::NONE)
+                .expect("no pattern");
+        walk.begin(1);
+        assert_eq!(walk.advance(vec![errors::try_again()]), Step::Reply(errors::try_again()));
     }
 }

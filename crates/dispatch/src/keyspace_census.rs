@@ -8,7 +8,7 @@ use keyval_dictionary::{Dictionary, Shard};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, NodeId, RangeId};
+use keyval_types::{Database, RangeId};
 
 use super::fan_out::Reach;
 pub use super::info::reports_keyspace;
@@ -32,30 +32,32 @@ pub struct KeyCounts {
     last_census: u64,
 }
 
-/// The runs that hold keys, with their databases. With a `head`, only those that this node heads.
-fn counted_runs(published: &Published, head: Option<NodeId>, runs: Runs<'_>) -> impl Iterator<Item = (usize, Run)> {
+/// The runs that hold keys, with their databases. With `ranges`, only among those.
+fn counted_runs(
+    published: &Published,
+    ranges: Option<&[RangeId]>,
+    runs: Runs<'_>,
+) -> impl Iterator<Item = (usize, Run)> {
     let dictionary = &*published.dictionary;
+    let reach = ranges.map_or(Reach::Mesh, Reach::of);
     let databases = (0..Database::COUNT).filter_map(|number| Some((number, Database::new(number as i64)?)));
     let all = databases.flat_map(move |(number, database)| {
-        runs.of_database(dictionary.locator(database), Reach::Mesh).into_iter().map(move |run| (number, run))
+        runs.of_database(dictionary.locator(database), reach).into_iter().map(move |run| (number, run))
     });
-    all.filter(move |(_, run)| {
-        let chain = dictionary.chains.get(usize::from(run.first.0));
-        chain.is_some_and(|chain| head.is_none() || chain.head().map(|head| head.node) == head)
-    })
+    all.filter(|(_, run)| usize::from(run.first.0) < dictionary.chains.len())
 }
 
 /// One request for each run that is served. See [`Availability::new`] for `commander_lease_expired`.
 pub fn requests(
     published: &Published,
-    head: Option<NodeId>,
+    ranges: Option<&[RangeId]>,
     commander_lease_expired: bool,
     runs: Runs<'_>,
 ) -> Vec<RangeRequest> {
     let request = |run: Run| run.cover(RangeRequest::without_command(run.first, RangeOperation::KeyCount, false));
     let availability = Availability::new(published, commander_lease_expired);
     let is_served = |run: &Run| availability.is_served(published.dictionary.chain(run.first));
-    counted_runs(published, head, runs).map(|(_, run)| run).filter(is_served).map(request).collect()
+    counted_runs(published, ranges, runs).map(|(_, run)| run).filter(is_served).map(request).collect()
 }
 
 fn ranges_of(shard: &Shard, (first, following): (RangeId, u16)) -> &[RangeId] {
@@ -98,9 +100,9 @@ impl KeyCounts {
     }
 
     /// Replaces the node's own counts in `facts`.
-    pub fn apply(&self, facts: &mut NodeStats, published: &Published, head: Option<NodeId>) {
+    pub fn apply(&self, facts: &mut NodeStats, published: &Published, ranges: Option<&[RangeId]>) {
         let mut sums = [(0, 0); Database::COUNT];
-        for (number, run) in counted_runs(published, head, Runs::of(Some(&published.dictionary))) {
+        for (number, run) in counted_runs(published, ranges, Runs::of(Some(&published.dictionary))) {
             let shard = published.dictionary.shard_with(run.first);
             let counts = ranges_of(&shard, (run.first, run.following))
                 .iter()

@@ -68,10 +68,7 @@ mod tests;
 
 /// Recognizes client libraries that need a reply of their own.
 pub mod libraries {
-    pub use crate::discovery::{
-        drops_former_primaries, is_go_redis_probe, knows_only_primaries_with_slots, reads_search_arrays,
-        subscribes_on_one_node,
-    };
+    pub use crate::discovery::{is_go_redis_probe, reads_search_arrays};
 
     /// The client name with which a restore or an import writes to the cluster ports. A mesh does not spread for such a client.
     pub const LOADER_NAME: &str = "keyval-loader";

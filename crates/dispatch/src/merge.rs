@@ -9,15 +9,12 @@ use keyval_messages::client::Reply;
 use keyval_messages::response::code_of;
 
 use super::errors;
-use super::fan_out::is_moved;
 
 /// How replies of several ranges become the client's.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Merge {
     pub(super) strategy: Strategy,
     pub(super) writes: bool,
-    /// Whether a range that this node does not head any more counts as empty.
-    pub(super) skips_moved: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -38,33 +35,19 @@ pub(super) enum Strategy {
 impl Merge {
     /// For `SCRIPT KILL`, which succeeds if one range does.
     pub(super) fn any_success() -> Self {
-        Self { strategy: Strategy::AnySuccess, writes: false, skips_moved: false }
+        Self { strategy: Strategy::AnySuccess, writes: false }
     }
 
     /// The client's reply, from those of the requests in their order.
     pub fn finish(self, replies: Vec<Reply>) -> Reply {
-        let (writes, skips_moved) = (self.writes, self.skips_moved);
-        let moved = |reply: &Reply| skips_moved && is_moved(reply);
         if self.strategy == Strategy::AnySuccess {
             let rank = |reply: &Reply| (matches!(reply, Reply::Error(_)), code_of(reply) != Some("NOTBUSY"));
             return replies.into_iter().min_by_key(rank).unwrap_or_else(errors::joining);
         }
         if let Strategy::SlotStats(query, slots) = self.strategy {
-            let slots: Vec<_> =
-                slots.into_iter().zip(&replies).filter(|(_, it)| !moved(it)).map(|(it, _)| it).collect();
-            let replies: Vec<Reply> = replies.into_iter().filter(|reply| !moved(reply)).collect();
             return failure(&replies, false).unwrap_or_else(|| select_slots(&query, slots, &replies));
         }
-        // The client may have sent the command to the new head before that node had the range.
-        if writes && replies.iter().any(moved) {
-            return errors::partly("some ranges have a new head; query all nodes again");
-        }
-        let replies: Vec<Reply> = match self.strategy {
-            // Values are matched to requests by index, so no reply may be dropped.
-            Strategy::Values(_) => replies,
-            _ => replies.into_iter().filter(|reply| !moved(reply)).collect(),
-        };
-        if let Some(error) = failure(&replies, writes) {
+        if let Some(error) = failure(&replies, self.writes) {
             return error;
         }
         match self.strategy {

@@ -1,4 +1,4 @@
-//! The slots that a node heads, whose keys it answers for on the cluster port in whichever range they are.
+//! The slots of a primary, whose keys it answers for in whichever range they are.
 
 use keyval_engine::commands::groups::GroupTable;
 use keyval_messages::client::Reply;
@@ -6,7 +6,7 @@ use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_types::{Address, Database, RangeId};
 
-/// The slots that a node heads.
+/// The slots of a primary.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct OwnSlots {
     /// The number of sharded ranges, and those of the node in order.
@@ -15,9 +15,9 @@ pub(super) struct OwnSlots {
 }
 
 impl OwnSlots {
-    /// None if the node heads no slots.
-    pub fn new(sharded: usize, headed: &[RangeId]) -> Option<Self> {
-        let ranges: Vec<RangeId> = headed.iter().copied().filter(|range| usize::from(range.0) < sharded).collect();
+    /// None if the primary has no slots.
+    pub fn new(sharded: usize, ranges: &[RangeId]) -> Option<Self> {
+        let ranges: Vec<RangeId> = ranges.iter().copied().filter(|range| usize::from(range.0) < sharded).collect();
         (!ranges.is_empty()).then_some(Self { sharded, ranges })
     }
 

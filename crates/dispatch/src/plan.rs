@@ -3,7 +3,7 @@
 //! On the client port a command may concern any ranges, and some multi-key commands are split between them, which is not atomic.
 //! A session sends those to the coordinator instead.
 //! On the cluster port nothing is split, because cluster clients group keys by slot themselves. There, a command without keys
-//! covers only the ranges that this node heads, because those clients send it to every primary.
+//! covers only the slots of this node, because those clients send it to every primary.
 //! `slot_walk` adds their keys in groups. If there is only one primary, the session plans such a
 //! command as on the client port.
 //!
@@ -80,15 +80,15 @@ pub(super) fn plan_by(
     match route {
         Route::Keys if spec.flags.has(Flags::NO_MANDATORY_KEYS) && keys(spec, &arguments).next().is_none() => {
             // A cluster client sends a script without keys to any node, and could not follow a redirection.
-            let headed = locator.ranges().find(|range| reach.covers(*range));
-            Ok(one(spec, arguments, headed.map_or(Address::Coordinator(Database::ZERO), Address::Range)))
+            let own = locator.ranges().find(|range| reach.covers(*range));
+            Ok(one(spec, arguments, own.map_or(Address::Coordinator(Database::ZERO), Address::Range)))
         }
         Route::Keys => in_one_slot(spec, arguments, locator),
         Route::Split(join) => split(spec, arguments, locator, reach, join),
         Route::Every(_) if spec.name == "cluster|slot-stats" => slot_stats(&arguments.into(), locator, reach),
         Route::Every(join) => every(spec, &arguments.into(), locator, (reach, runs), join),
         Route::Scan => scan(arguments, locator, 0, reach, runs),
-        Route::Slot => on_slot(spec, arguments, locator),
+        Route::Slot => on_slot(spec, arguments, locator, reach),
     }
 }
 
@@ -129,18 +129,19 @@ pub(super) fn only_range(mut ranges: impl Iterator<Item = RangeId>) -> Option<Ra
     ranges.next().filter(|first| ranges.all(|range| range == *first))
 }
 
-/// Plans a command that names a slot. Any group may have keys of that slot.
-fn on_slot(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>) -> Result<Plan, Reply> {
+/// Plans a command that names a slot. Any group may have keys of that slot, and another primary has none.
+fn on_slot(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>, reach: Reach<'_>) -> Result<Plan, Reply> {
     let range = range_of_slot(slot::parse(Args(&arg_list(&arguments)))?, locator);
-    if locator.groups().is_none() {
+    if locator.groups().is_none() && reach.covers(range) {
         return Ok(one(spec, arguments, range));
     }
     // The heads refuse an invalid count.
     let limit = arguments.get(3).map(|count| resp::integer(count).map_or(0, |count| count as usize));
     let (strategy, words) = (limit.map_or(Strategy::Sum, Strategy::Keys), CommandArgs::from(arguments));
     let request = |range| RangeRequest::command(range, words.clone(), false);
-    let requests = std::iter::once(range).chain(group_ranges(locator)).map(request).collect();
-    Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved: false }))
+    let requests =
+        std::iter::once(range).chain(group_ranges(locator)).filter(|_| reach.covers(range)).map(request).collect();
+    Ok(Plan::Many(requests, Merge { strategy, writes: false }))
 }
 
 fn split(
@@ -154,7 +155,7 @@ fn split(
     if !(arguments.len() - 1).is_multiple_of(step) {
         return Err(errors::wrong_number(spec.name));
     }
-    if let Reach::Node(_) = reach {
+    if !reach.is_mesh() {
         return in_one_slot(spec, arguments, locator);
     }
     let shared = only_range(keys(spec, &arguments).map(|key| locator.range_of(key)));
@@ -168,7 +169,7 @@ fn split(
         Join::Each => Strategy::Each,
         Join::Values => Strategy::Values(indexes),
     };
-    Ok(Plan::Many(requests, Merge { strategy, writes: spec.writes(), skips_moved: false }))
+    Ok(Plan::Many(requests, Merge { strategy, writes: spec.writes() }))
 }
 
 /// One request for each range that has some of the keys, with the indexes of those keys in the command.
@@ -211,10 +212,10 @@ fn every(
         Join::Each => Strategy::Each,
         Join::Values | Join::Sum => Strategy::Sum,
     };
-    Ok(Plan::Many(requests, Merge { strategy, writes: spec.writes(), skips_moved: reach.skips_moved() }))
+    Ok(Plan::Many(requests, Merge { strategy, writes: spec.writes() }))
 }
 
-/// A node reports on the slots that it heads. Their keys in groups count too, wherever those are.
+/// A node reports on its slots. Their keys in groups count too, wherever those are.
 fn slot_stats(arguments: &CommandArgs, locator: Locator<'_>, reach: Reach<'_>) -> Result<Plan, Reply> {
     let query = Query::parse(Args(&arg_list(arguments)))?;
     let [first, last] = [query.slots.start(), query.slots.end()].map(|slot| range_of_slot(Slot(*slot), locator).0);
@@ -223,8 +224,8 @@ fn slot_stats(arguments: &CommandArgs, locator: Locator<'_>, reach: Reach<'_>) -
     let slots: Vec<_> = slots.map(|(first, last)| first.0..=last.0).collect();
     let request = |range| RangeRequest::command(range, arguments.clone(), false);
     let requests = asked.chain(group_ranges(locator).filter(|_| !slots.is_empty())).map(request).collect();
-    let (strategy, skips_moved) = (Strategy::SlotStats(query, slots), reach.skips_moved());
-    Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved }))
+    let strategy = Strategy::SlotStats(query, slots);
+    Ok(Plan::Many(requests, Merge { strategy, writes: false }))
 }
 
 /// Plans a call of `SCAN` in any database. See [`ScanOrder::new`] for `departures`.
@@ -237,7 +238,10 @@ pub(super) fn scan(
 ) -> Result<Plan, Reply> {
     let args = arg_list(&arguments);
     let mut scan = Scan::parse(Args(&args))?;
-    let order = ScanOrder::new(locator, departures);
+    let order = match reach {
+        Reach::Mesh => ScanOrder::new(locator, departures),
+        Reach::Node { losses, .. } => ScanOrder::for_primary(locator, departures, losses, scan.cursor).0,
+    };
     let ((from, position), ranges) = (order.resolve(scan.cursor), order.ranges());
     let (is_moving, sharded) = (locator.is_moving(), locator.map().ids());
     let mut index = from;
@@ -251,9 +255,9 @@ pub(super) fn scan(
     // The cursor's range may have moved to another node. The scan then starts at the beginning of the next range.
     scan.cursor = if ranges.get(from).is_some_and(|range| reach.covers(*range)) { position } else { 0 };
     // The cursor of a database's only run is the client's.
-    if stops.len() == 1 && stops[0].start == 0 && !reach.skips_moved() {
+    if stops.len() == 1 && stops[0].start == 0 && reach.is_mesh() {
         let run = stops[0].run;
         return Ok(Plan::One(run.cover(RangeRequest::command(run.first, scan.to_arguments().into(), false))));
     }
-    Ok(Plan::Walk(Box::new(KeyWalk::scanning(ScanWalk::new(scan, stops, sharded.len(), reach.skips_moved())))))
+    Ok(Plan::Walk(Box::new(KeyWalk::scanning(ScanWalk::new(scan, stops, sharded.len())))))
 }

@@ -1,5 +1,6 @@
 //! What a `WAIT` or a `WAITAOF` waits for, and how it counts the replicas.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keyval_control::availability::Availability;
@@ -7,7 +8,7 @@ use keyval_dictionary::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Replica};
 use keyval_resp as resp;
-use keyval_types::{Incarnation, NodeId};
+use keyval_types::{Incarnation, NodeId, ShardId};
 
 use super::view::{PortKind, View};
 
@@ -18,7 +19,7 @@ pub struct Wait {
     wanted: Counts,
     /// None waits without end.
     pub timeout: Option<Duration>,
-    /// The node, if the command covers only the ranges that it heads.
+    /// The node, if the command covers only its slots.
     own_node: Option<NodeId>,
 }
 
@@ -55,15 +56,14 @@ impl Wait {
         Ok(Self { goal, wanted, timeout, own_node: (view.door == PortKind::Cluster).then_some(view.me.node) })
     }
 
-    /// The chains that the client's port covers. A cluster client takes the minimum over all nodes, so a node that heads no range
+    /// The chains that the client's port covers. A cluster client takes the minimum over all nodes, so a node without slots
     /// reports on the whole mesh.
     fn chains<'a>(&self, published: &'a Published) -> impl Iterator<Item = &'a Chain> + use<'a> {
         let dictionary = &published.dictionary;
-        let own_node = self.own_node;
-        let all = || dictionary.shard_chains().map(|(_, chain)| &**chain);
-        let is_own = move |chain: &Chain| chain.head().is_some_and(|head| Some(head.node) == own_node);
-        let heads_any = all().any(is_own);
-        all().filter(move |chain| !heads_any || is_own(chain))
+        let own = self.own_node.map(|node| dictionary.ranges_of_primary(node)).unwrap_or_default();
+        let shards: BTreeSet<ShardId> = own.into_iter().map(|range| dictionary.shard_of(range)).collect();
+        let covered = dictionary.shard_chains().filter(move |(shard, _)| shards.is_empty() || shards.contains(shard));
+        covered.map(|(_, chain)| &**chain)
     }
 
     /// Counts the reachable replicas. `has_synced` tells which have synced their archives since the command began.

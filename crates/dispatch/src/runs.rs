@@ -60,7 +60,7 @@ impl<'a> Runs<'a> {
         runs
     }
 
-    /// One run for the sharded ranges of each shard within reach. None if heads might not know such runs.
+    /// The longest runs of each shard's sharded ranges within reach. None if heads might not know such runs.
     fn of_shards(self, reach: Reach<'_>) -> Option<Vec<Run>> {
         let dictionary = self.0?;
         let sharded = dictionary.sharded_ranges();
@@ -69,7 +69,11 @@ impl<'a> Runs<'a> {
         for (id, _) in dictionary.shard_chains() {
             let shard = dictionary.shard_with(id);
             let ranges = &shard.ranges()[..shard.ranges().partition_point(|it| usize::from(it.0) < sharded)];
-            runs.extend(reach.covers(id.first_range()).then(|| Run::of(ranges)));
+            if reach.is_mesh() {
+                runs.push(Run::of(ranges));
+            } else {
+                runs.extend(ranges.split(|range| !reach.covers(*range)).filter(|run| !run.is_empty()).map(Run::of));
+            }
             left -= ranges.len();
             if left == 0 {
                 break;

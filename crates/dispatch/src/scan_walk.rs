@@ -14,7 +14,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_types::{RangeId, ShardId};
 
-use super::fan_out::{Step, is_moved, take_step};
+use super::fan_out::{Step, take_step};
 use super::own_slots::OwnSlots;
 use super::runs::Run;
 
@@ -62,15 +62,13 @@ pub(super) struct ScanWalk {
     /// At least this many keys have been examined. A finished range does not tell how many of its keys a filter has dropped.
     examined: usize,
     has_advanced: bool,
-    /// Whether a range that this node no longer heads counts as empty.
-    skips_moved: bool,
     /// If present, the keys of other slots are left out.
     slots: Option<OwnSlots>,
 }
 
 impl ScanWalk {
     /// `scan.cursor` is the position in the first of the `stops`.
-    pub fn new(scan: Scan<'_>, stops: VecDeque<Stop>, sharded: usize, skips_moved: bool) -> Self {
+    pub fn new(scan: Scan<'_>, stops: VecDeque<Stop>, sharded: usize) -> Self {
         Self {
             arguments: scan.to_arguments(),
             count: scan.count,
@@ -82,7 +80,6 @@ impl ScanWalk {
             found: Vec::new(),
             examined: 0,
             has_advanced: false,
-            skips_moved,
             slots: None,
         }
     }
@@ -94,7 +91,7 @@ impl ScanWalk {
     /// The next step, from the replies to the last one's requests. `version` is that of the key groups that have planned the call.
     pub fn step(&mut self, replies: Vec<Reply>, version: u64) -> Step {
         // Another round would wait for the failed range again.
-        let has_failure = replies.iter().any(|reply| !matches!(reply, Reply::Array(_)) && !self.skips(reply));
+        let has_failure = replies.iter().any(|reply| !matches!(reply, Reply::Array(_)));
         if let Err(error) = self.take_replies(replies) {
             return Step::Reply(error);
         }
@@ -102,10 +99,6 @@ impl ScanWalk {
             return Step::Reply(self.reply());
         }
         Step::Send(self.requests(version))
-    }
-
-    fn skips(&self, reply: &Reply) -> bool {
-        self.skips_moved && is_moved(reply)
     }
 
     /// Fails only if the call has not advanced. Otherwise the client gets the error when it continues from the returned cursor.
@@ -118,7 +111,6 @@ impl ScanWalk {
                     let divided = self.pages_of(stops, reply, *count);
                     stops.iter().zip(divided).for_each(|(stop, page)| pages[*stop] = Some(Ok(page)));
                 }
-                moved if self.skips(&moved) => stops.iter().for_each(|stop| pages[*stop] = Some(Ok(Page::default()))),
                 error => pages[stops[0]] = Some(Err(error)),
             }
         }

@@ -1,6 +1,6 @@
 //! Commands on all keys of database 0 on the cluster port, while there are key groups.
 //!
-//! A cluster client sends such a command to each node in turn. A node therefore answers for the keys of the slots that it heads, in
+//! A cluster client sends such a command to each node in turn. A node therefore answers for the keys of its slots, in
 //! whichever range they are: a key that moves keeps its slot, and so its node. That takes the node's own sharded ranges, and a search
 //! of every group's range.
 //!
@@ -14,7 +14,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_types::RangeId;
 
-use super::fan_out::{Step, is_moved, take_step};
+use super::fan_out::{Step, take_step};
 use super::merge::Merge;
 use super::own_slots::OwnSlots;
 
@@ -110,8 +110,6 @@ impl SlotWalk {
             let mut found = Vec::new();
             let position = match reply {
                 Reply::Array(page) => take_step(page, &mut found),
-                // Only a sharded range redirects, and only `KEYS` scans those.
-                moved if is_moved(&moved) => 0,
                 error => return Some(Step::Reply(error)),
             };
             if let Some(Stage::Scan(open)) = self.stages.front_mut().filter(|_| position != 0) {

@@ -1,6 +1,6 @@
-//! `CLIENT MAINT_NOTIFICATIONS`: push frames that tell cluster clients which slots have a new head.
+//! `CLIENT MAINT_NOTIFICATIONS`: push frames that tell cluster clients which slots have a new primary.
 //!
-//! - Each `SMIGRATED` costs a client a map read and new connections, so changes are gathered until the heads have stood still briefly.
+//! - Each `SMIGRATED` costs a client a map read and new connections, so changes are gathered until the slots have stood still briefly.
 //! - Its sequence number is the dictionary version of the latest move. All nodes thus give one change the same number, and a client
 //!   that is connected to several handles it once.
 //! - Each `SMIGRATING` is followed by one `SMIGRATED`, or by `MIGRATED` if nothing has moved.
@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use keyval_dictionary::Dictionary;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Chain, Member, ReplicaState};
+use keyval_messages::ownership::Member;
 use keyval_resp::{self as resp, Protocol};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
@@ -22,7 +22,7 @@ use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::ConnectionState;
 
-/// Moves are announced once no head has changed for this long. node-redis fails if a frame names a new node while it is still
+/// Moves are announced once no primary has changed for this long. node-redis fails if a frame names a new node while it is still
 /// connecting to that node for an earlier frame.
 const QUIET: Duration = Duration::from_millis(150);
 
@@ -100,9 +100,9 @@ impl Notice {
 /// Turns the successive dictionaries of a node into notices.
 #[derive(Debug, Default)]
 pub struct Announcer {
-    /// The address of each sharded range's head, as last announced.
+    /// The address of each sharded range's primary, as last announced.
     announced: Vec<Option<Arc<str>>>,
-    /// The same as of the latest dictionary. A range without a head keeps its last one.
+    /// The same as of the latest dictionary. A range without a primary keeps its last one.
     latest: Vec<Option<Arc<str>>>,
     /// When the first and the last change that is not announced were seen.
     changed: Option<(Instant, Instant)>,
@@ -125,7 +125,7 @@ impl Announcer {
             (self.announced, self.changed) = (self.latest.clone(), None);
         }
         let unsettled =
-            dictionary.sharded().filter(|(range, chain)| self.has_moved(*range) || may_move(chain, dictionary));
+            dictionary.sharded().filter(|(range, _)| self.has_moved(*range) || may_move(*range, dictionary));
         let slots = slot_list(unsettled.map(|(range, _)| range), dictionary);
         match (std::mem::replace(&mut self.is_migrating, !slots.is_empty()), slots.is_empty()) {
             (false, false) => notices.push(Notice::new(Kind::Started, dictionary.version, Some(Reply::text(slots)))),
@@ -138,15 +138,15 @@ impl Announcer {
     fn observe(&mut self, now: Instant, dictionary: &Dictionary) {
         let addresses: BTreeMap<NodeId, Arc<str>> =
             dictionary.roster.iter().filter_map(|(id, member)| Some((*id, address(member)?))).collect();
-        let heads = dictionary.sharded().map(|(_, chain)| chain.head().and_then(|head| addresses.get(&head.node)));
+        let primaries = dictionary.sharded().map(|(range, _)| addresses.get(&dictionary.primary_of(range)?));
         if self.latest.is_empty() {
-            self.latest = heads.map(|head| head.cloned()).collect();
+            self.latest = primaries.map(|primary| primary.cloned()).collect();
             self.announced = self.latest.clone();
             return;
         }
-        for (latest, head) in self.latest.iter_mut().zip(heads) {
-            if head.is_some() && head != latest.as_ref() {
-                *latest = head.cloned();
+        for (latest, primary) in self.latest.iter_mut().zip(primaries) {
+            if primary.is_some() && primary != latest.as_ref() {
+                *latest = primary.cloned();
                 self.changed = Some((self.changed.map_or(now, |(first, _)| first), now));
             }
         }
@@ -157,14 +157,14 @@ impl Announcer {
     }
 
     fn moves(&self, dictionary: &Dictionary) -> Option<Notice> {
-        let (mut moves, mut sequence) = (BTreeMap::<(&str, &str), Vec<RangeId>>::new(), None);
-        for (range, chain) in dictionary.sharded().filter(|(range, _)| self.has_moved(*range)) {
+        let mut moves = BTreeMap::<(&str, &str), Vec<RangeId>>::new();
+        for (range, _) in dictionary.sharded().filter(|(range, _)| self.has_moved(*range)) {
             let index = usize::from(range.0);
             if let Some(pair) = self.announced[index].as_deref().zip(self.latest[index].as_deref()) {
                 moves.entry(pair).or_default().push(range);
-                sequence = sequence.max(Some(chain.changed));
             }
         }
+        let sequence = (!moves.is_empty()).then(|| dictionary.slots_changed());
         let entries = moves.into_iter().map(|((from, to), ranges)| {
             Reply::Array(vec![Reply::text(from), Reply::text(to), Reply::text(slot_list(ranges, dictionary))])
         });
@@ -177,10 +177,9 @@ fn address(member: &Member) -> Option<Arc<str>> {
     host_and_port(&member.node.addresses.cluster).map(|(host, port)| format!("{host}:{port}").into())
 }
 
-/// Whether the head is leaving or has failed.
-fn may_move(chain: &Chain, dictionary: &Dictionary) -> bool {
-    let head = chain.head().filter(|head| head.state == ReplicaState::Serving);
-    !head.and_then(|head| dictionary.member(head.node)).is_some_and(Member::serves)
+/// Whether the primary has failed, and has no stand-in yet.
+fn may_move(range: RangeId, dictionary: &Dictionary) -> bool {
+    !dictionary.primary_of(range).and_then(|node| dictionary.member(node)).is_some_and(Member::serves)
 }
 
 /// The slots of ascending ranges, like `0-15,48-63`.

@@ -19,7 +19,7 @@ use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::watch_request;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, NodeId, RangeId};
+use keyval_types::{Database, RangeId};
 
 use super::database::{Layout, Planner};
 use super::errors;
@@ -44,8 +44,8 @@ pub struct Routing<'a> {
     pub layout: Layout,
     /// The dictionary that `layout` follows from, with the key groups. None while the node is joining.
     pub dictionary: Option<&'a Dictionary>,
-    /// This node, if the connection is redirected for the keys of others.
-    pub redirects_from: Option<NodeId>,
+    /// On the other ports, the keys of a transaction must share a slot.
+    pub is_from_client_port: bool,
 }
 
 impl<'a> Routing<'a> {
@@ -55,7 +55,7 @@ impl<'a> Routing<'a> {
 
     /// Whether the connection's transactions may span ranges and databases.
     fn coordinates(&self) -> bool {
-        self.redirects_from.is_none()
+        self.is_from_client_port
     }
 }
 

@@ -384,10 +384,7 @@ impl View {
     }
 }
 
-/// The ranges that a node heads, in order. Commands without keys cover these on its cluster port.
-///
-/// Ranges headed by an earlier incarnation are included, because clients still ask this node for them. Such a command waits
-/// for the new head, whereas leaving the ranges out would report them as empty.
+/// The ranges that a node heads, in order.
 pub fn headed_ranges(published: &Published, node: NodeId) -> Vec<RangeId> {
     let ranges = published.dictionary.ranges();
     ranges.filter(|(_, chain)| chain.head().is_some_and(|head| head.node == node)).map(|(range, _)| range).collect()

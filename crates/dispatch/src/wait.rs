@@ -11,6 +11,7 @@ use keyval_messages::client::Reply;
 use keyval_resp as resp;
 
 use super::action::{Action, CommandOutcome};
+use super::cluster::roles::Roles;
 use super::errors;
 use super::replica_wait::{Counts, Goal, Wait};
 use super::spec::{DEFAULTS, Flags, Spec, Work};
@@ -54,8 +55,18 @@ fn run(view: &View, wait: Result<Wait, Reply>) -> CommandOutcome {
     CommandOutcome { action: (!wait.is_met(counts)).then_some(Action::Wait(wait)), ..reply.into() }
 }
 
+fn check_primary(view: &View, name: &str) -> Result<(), Reply> {
+    match Roles::of_port(view) {
+        Some(roles) if roles.is_on_replica_port => {
+            Err(Reply::error(format!("ERR {name} cannot be used with replica instances.")))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// WAIT numreplicas timeout
 fn wait(view: &View, args: &[Bytes]) -> Result<Wait, Reply> {
+    check_primary(view, "WAIT")?;
     let replicas = resp::integer(&args[1]).ok_or_else(errors::not_an_integer)?;
     Wait::new(view, Goal::Replicated, Counts { heads: 0, replicas }, &args[2])
 }
@@ -67,6 +78,7 @@ fn waitaof(view: &View, args: &[Bytes]) -> Result<Wait, Reply> {
         return Err(Reply::error("ERR value is out of range, value must between 0 and 1"));
     }
     let replicas = resp::integer(&args[2]).filter(|count| *count >= 0).ok_or(CommandError::MustBePositive)?;
+    check_primary(view, "WAITAOF")?;
     let mode = view.me.settings.get("archive.mode").map(String::as_str);
     let goal = if mode == Some("through") { Goal::WrittenThrough } else { Goal::Synced };
     let wait = Wait::new(view, goal, Counts { heads, replicas }, &args[3])?;

@@ -47,6 +47,9 @@ pub trait Host {
     /// The same for a whole transaction, from `MULTI` to `EXEC`.
     fn allows_transactions(&self) -> bool;
 
+    /// Whether a cluster port or a replica port takes a command for the slots of this range, or for a pinned database.
+    fn answers_for(&self, range: RangeId, writes: bool, dictionary: &Dictionary) -> bool;
+
     /// Whether a script or `EXEC` for a range publishes no message that could overtake an earlier one of the connection.
     fn keeps_message_order(&self, call: Call<'_>, range: RangeId, dictionary: &Dictionary) -> bool;
 

@@ -126,15 +126,24 @@ impl<H: Host> Start<'_, '_, H> {
         is_queued
     }
 
-    /// Whether the batch takes another command, and the client may use its keys together. A group's
-    /// range takes keys of any slots, which the cluster port must refuse.
+    /// Whether the batch takes another command, and the client's port takes its keys.
     #[inline(always)]
     fn may_add<'k, K: Iterator<Item = &'k [u8]>>(&self, access: Access, keys: impl FnOnce() -> K) -> bool {
-        let Context { store, client, output, .. } = &*self.context;
-        let grouped = || store.locator(client.database).filter(|locator| locator.groups().is_some());
+        let Context { client, output, .. } = &*self.context;
         self.batch.has_room(output)
             && !self.batch.refuses(access.precedence)
-            && (client.forwards || grouped().is_none_or(|locator| locator.map().shared_range(keys()).is_ok()))
+            && (client.forwards || self.is_for_own_slot(access, keys()))
+    }
+
+    #[inline(never)]
+    fn is_for_own_slot<'k>(&self, access: Access, keys: impl Iterator<Item = &'k [u8]>) -> bool {
+        let Context { store, client, host, .. } = &*self.context;
+        // A group's range takes keys of any slots.
+        let range = match store.locator(client.database).filter(|locator| locator.groups().is_some()) {
+            Some(locator) => locator.map().shared_range(keys).ok(),
+            None => access.to.range(),
+        };
+        range.is_some_and(|range| host.answers_for(range, access.writes, dictionary_of(store)))
     }
 
     /// Whether a command has to wait for no earlier one.
@@ -260,28 +269,24 @@ impl<H: Host> Start<'_, '_, H> {
 
     /// Whether the router can get a command answered without the checks and plans of the driver.
     fn may_travel_raw(&self, call: Call<'_>, range: RangeId) -> bool {
-        let Context { store, worker, client, host, .. } = &*self.context;
+        let Context { store, client, host, worker, .. } = &*self.context;
         let dictionary = dictionary_of(store);
         let Some(chain) = dictionary.chains.get(usize::from(range.0)) else { return false };
-        let config = &worker.config;
-        let is_on_other_worker = || {
-            dictionary.worker_for(range, config.workers) != config.worker
-                && chain.holders.iter().any(|holder| holder.node == config.me)
-        };
         // A head of an older release would only report an unknown command.
         let is_known =
             call.command.work.level <= FeatureLevel::OLDEST_LIVE || dictionary.check_command(call.command).is_ok();
-        if !is_known || !client.forwards && !is_on_other_worker() {
+        if !is_known {
             return false;
         }
         if !call.command.work.is_compound {
             return true;
         }
-        // Only a request tells another node which revision of a function its client has seen.
+        // Only a request tells another node which revision of a function its client has seen, and which slots a script may see.
         let is_function = matches!(ScriptKind::of(call.command), Some(ScriptKind::Function));
-        let is_local = chain.head().is_some_and(|head| head.node == config.me);
+        let is_local = chain.head().is_some_and(|head| head.node == worker.config.me);
         let knows_script = |locator| host.knows_script(call, locator, dictionary);
-        (is_local || !is_function) && store.locator_for(client.database, client.forwards).is_some_and(knows_script)
+        (is_local || client.forwards && !is_function)
+            && store.locator_for(client.database, client.forwards).is_some_and(knows_script)
     }
 
     /// Runs a few transactions that have arrived whole, from `MULTI` to `EXEC`, and advances `consumed`.

@@ -64,7 +64,6 @@ impl WorkerState {
         self.spare_bytes -= footprint(&list);
         list.shard = shard;
         list.client = client;
-        list.passes_on = client.forwards;
         list.since = now;
         list
     }

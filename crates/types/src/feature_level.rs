@@ -123,6 +123,9 @@ impl FeatureLevel {
     /// Part of level 14: a mirror may have the heads finish their transactions for a cut.
     pub const MIRROR_CUTS: Self = Self::HOSTS;
 
+    /// Part of level 14: the slot map of cluster clients is independent of the heads.
+    pub const SLOT_OWNERS: Self = Self::HOSTS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::HOSTS;

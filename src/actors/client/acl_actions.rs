@@ -11,11 +11,11 @@ use actix_rt::task::spawn_blocking;
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::file::{self, MAX_FILE_BYTES};
-use keyval_acl::{ChannelDefault, User, UserChange, UserEdit, Users};
+use keyval_acl::{ChannelDefault, PasswordHash, User, UserChange, UserEdit, Users};
 use keyval_dispatch::acl::{AclAction, describe_log, find_name};
 use keyval_dispatch::client_control::Action;
 use keyval_dispatch::connection::{self, CommandOutcome};
-use keyval_dispatch::view::{ConnectionState, View};
+use keyval_dispatch::view::{ConnectionState, PortKind, View};
 use keyval_dispatch::{Spec, errors};
 use keyval_engine::commands::signal::{is_try_again, is_uncertain};
 use keyval_messages::client::{CommandArgsVec, Reply};
@@ -23,6 +23,7 @@ use keyval_messages::ownership::Order;
 
 use super::script_orders::{send_order, uncertain};
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::cluster_changes::Change;
 use crate::actors::state::node::Node;
 
 /// How long a change of users waits for the commander. Longer than the ownership state machine's own timeout for the request.
@@ -64,6 +65,7 @@ impl AclCommand {
     async fn change(&mut self) -> Result<Reply, Reply> {
         let node = self.node.clone();
         let _turn = node.users.turn.lock().await;
+        let mut deleted = 0;
         loop {
             order(&node, None).await.map_err(|error| match error {
                 error if is_uncertain(&error) => {
@@ -71,11 +73,57 @@ impl AclCommand {
                 }
                 other => other,
             })?;
+            if self.view.door == PortKind::Cluster {
+                deleted += self.drop_repeated_arguments();
+            }
             match self.perform().await {
                 Err(error) if is_try_again(&error) => {}
-                result => return result,
+                Ok(Reply::Error(why)) => return Err(Reply::Error(why)),
+                result => {
+                    let own = (0..self.arguments.len()).filter_map(|index| self.removal_at(index));
+                    own.for_each(|change| _ = node.cluster_changes.confirm(&change));
+                    return if let Ok(Reply::Integer(count)) = result {
+                        Ok(Reply::Integer(count + deleted))
+                    } else {
+                        result
+                    };
+                }
             }
         }
+    }
+
+    /// What an argument of `ACL DELUSER` or `ACL SETUSER` removes.
+    fn removal_at(&self, index: usize) -> Option<Change> {
+        let argument = &self.arguments[index];
+        let hash = match (self.spec.own_name(), index, &argument[..]) {
+            ("deluser", 2.., _) => return Some(Change::DeletedUser(argument.clone())),
+            ("setuser", 3.., [b'<', password @ ..]) => PasswordHash::of(password).to_string(),
+            ("setuser", 3.., [b'!', hash @ ..]) => String::from_utf8_lossy(hash).into_owned(),
+            _ => return None,
+        };
+        Some(Change::RemovedPassword(self.arguments[2].clone(), hash))
+    }
+
+    /// Leaves out the passwords that another primary has just removed. Returns how many of the users it has deleted.
+    fn drop_repeated_arguments(&mut self) -> i64 {
+        let users = self.node.known_users();
+        let mut deleted = 0;
+        for index in (0..self.arguments.len()).rev() {
+            let Some(change) = self.removal_at(index).filter(|it| self.node.cluster_changes.confirm(it)) else {
+                continue;
+            };
+            match change {
+                Change::DeletedUser(name) => deleted += i64::from(users.get(&name, None).is_none()),
+                Change::RemovedPassword(name, hash) => {
+                    let has_it = |user: Arc<User>| user.passwords().iter().any(|known| known.to_string() == hash);
+                    if !users.get(&name, None).is_some_and(has_it) {
+                        self.arguments.remove(index);
+                    }
+                }
+                Change::Library(_) => unreachable!("ACL changes no library"),
+            }
+        }
+        deleted
     }
 
     async fn perform(&mut self) -> Result<Reply, Reply> {

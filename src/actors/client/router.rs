@@ -65,8 +65,7 @@ pub struct Submit {
     /// The id of the client that sent the commands.
     pub client: u64,
     pub requests: Vec<RangeRequest>,
-    /// Whether to forward commands for other nodes, as the client port does, instead of replying MOVED.
-    pub forwards: bool,
+    pub is_from_client_port: bool,
     /// Whether this node's replica may serve reads of a range whose head is another node.
     pub accepts_replica_reads: bool,
 }
@@ -95,8 +94,6 @@ pub struct Coordinated(pub u32, pub Report);
 #[rtype(result = "()")]
 pub struct SubmitBlocking {
     pub request: RangeRequest,
-    /// Whether to forward the request if it is for another node, instead of replying MOVED.
-    pub forwards: bool,
     /// The client and the blocking command that wait for the reply. `None` discards the reply.
     pub reply_to: Option<(Arc<Client>, WaiterId)>,
 }
@@ -335,9 +332,9 @@ impl Handler<Submit> for Router {
             ticket,
             PendingBatch { reply_to: ReplyTo::Session(submit.session.clone()), unanswered: submit.requests.len() },
         );
-        let Submit { client: session, requests, forwards: passes_on, accepts_replica_reads: reads_here, .. } = submit;
+        let Submit { client: session, requests, is_from_client_port, accepts_replica_reads: reads_here, .. } = submit;
         self.node.record_progress(requests.iter().flat_map(|request| request.words.iter()).map(Bytes::len).sum());
-        let input = Input::Submit { ticket, session, requests, passes_on, reads_here };
+        let input = Input::Submit { ticket, session, requests, is_from_client_port, reads_here };
         self.large_outcomes = Some(Vec::new());
         self.step_and_yield([input], context);
     }
@@ -351,7 +348,10 @@ impl Handler<Notify> for Router {
             self.last_ticket += 1;
             // Use the bitwise complement of the client id as the session id, so that these requests are not ordered with any client's.
             let (ticket, session) = (self.last_ticket, !client);
-            self.step(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false }, context);
+            self.step(
+                Input::Submit { ticket, session, requests, is_from_client_port: true, reads_here: false },
+                context,
+            );
         }
     }
 }
@@ -399,17 +399,16 @@ impl Handler<SampleGroups> for Router {
 impl Handler<SubmitBlocking> for Router {
     type Result = ();
 
-    fn handle(
-        &mut self,
-        SubmitBlocking { request, forwards: passes_on, reply_to }: SubmitBlocking,
-        context: &mut Context<Self>,
-    ) {
+    fn handle(&mut self, SubmitBlocking { request, reply_to }: SubmitBlocking, context: &mut Context<Self>) {
         self.last_ticket += 1;
         let (ticket, session) = (self.last_ticket, request.session);
         if let Some((client, id)) = reply_to {
             self.pending.insert(ticket, PendingBatch { reply_to: ReplyTo::BlockingCommand(client, id), unanswered: 1 });
         }
-        self.step(Input::Submit { ticket, session, requests: vec![request], passes_on, reads_here: false }, context);
+        self.step(
+            Input::Submit { ticket, session, requests: vec![request], is_from_client_port: true, reads_here: false },
+            context,
+        );
     }
 }
 

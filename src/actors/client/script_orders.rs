@@ -11,13 +11,16 @@ use keyval_engine::commands::scripting::Sha;
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
-use keyval_messages::scripts::{ScriptChange, Scripts};
+use keyval_messages::response::code_of;
+use keyval_messages::scripts::{RestorePolicy, ScriptChange, Scripts};
 use keyval_messages::tasks::Task;
 use tokio::sync::oneshot;
 
 use crate::actors::control::tasks;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::clients::Endpoint;
+use crate::actors::state::cluster_changes::Change;
 use crate::actors::state::messages::OrderRequest;
 use crate::actors::state::node::Node;
 
@@ -35,8 +38,36 @@ const CACHE_PAUSE_PER_BYTE: Duration = Duration::from_micros(2);
 /// The pause before retrying a failed commit of scripts cached by `EVAL`.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Commits a client's change. On the cluster port, it also succeeds if another primary has just made it.
+pub(super) async fn commit_for(node: Arc<Node>, endpoint: Endpoint, change: ScriptChange) -> Result<(), Reply> {
+    let result = commit(&node, change.clone()).await;
+    // Each library that the command names, with the digest that it then has.
+    let outcome: Vec<(&String, Option<&String>)> = match &change {
+        ScriptChange::AddLibraries { policy: RestorePolicy::Flush, .. } => {
+            return result.inspect(|()| node.cluster_changes.confirm_all_libraries());
+        }
+        ScriptChange::AddLibraries { libraries, .. } => libraries.iter().map(|it| (&it.name, Some(&it.sha))).collect(),
+        ScriptChange::DeleteLibrary(name) => vec![(name, None)],
+        ScriptChange::Load { .. } | ScriptChange::Cache { .. } | ScriptChange::FlushScripts => return result,
+    };
+    if let Err(error) = &result {
+        if endpoint != Endpoint::Cluster || code_of(error) != Some("ERR") {
+            return result;
+        }
+        catch_up(&node).await;
+    }
+    let Some(observed) = node.observed() else { return result };
+    let libraries = &observed.dictionary.scripts.libraries;
+    if outcome.iter().any(|(name, sha)| libraries.get(*name).map(|library| &library.sha) != *sha) {
+        return result;
+    }
+    let confirmed =
+        outcome.iter().filter(|(name, _)| node.cluster_changes.confirm(&Change::Library(String::clone(name))));
+    if confirmed.count() == outcome.len() { Ok(()) } else { result }
+}
+
 /// Commits a change. Returns the error reply if it is refused or its outcome is unknown.
-pub(super) async fn commit(node: &Arc<Node>, change: ScriptChange) -> Result<(), Reply> {
+async fn commit(node: &Arc<Node>, change: ScriptChange) -> Result<(), Reply> {
     let is_flush = change == ScriptChange::FlushScripts;
     let result = timeout(COMMIT_TIMEOUT, order_unless_loaded(node, change)).await;
     result.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))?;

@@ -16,6 +16,7 @@ pub mod client_requests;
 pub mod client_signals;
 pub mod client_waits;
 pub mod clients;
+pub mod cluster_changes;
 pub mod connections;
 pub mod cursors;
 pub mod data_flow;

@@ -7,12 +7,11 @@ use keyval_dictionary::Dictionary;
 use keyval_dictionary::Published;
 use keyval_dictionary::compatibility::Compatibility;
 use keyval_dictionary::spread::Spread;
-use keyval_dispatch::cluster::{followed_by, has_single_head, heads_a_slot};
 use keyval_dispatch::connection::{self, CommandOutcome, Need};
-use keyval_dispatch::view::{ConnectionState, Identity, View};
+use keyval_dispatch::view::{ConnectionState, Identity, View, headed_ranges};
 use keyval_dispatch::{InfoRequest, Spec, info_from, sentinel};
 use keyval_settings::{ReportScope, Settings};
-use keyval_types::NodeId;
+use keyval_types::{NodeId, RangeId};
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::clients::Endpoint;
@@ -38,8 +37,8 @@ impl Node {
         }
         let mut figures = mesh_figures::own(self, view.facts.as_deref().cloned().unwrap_or_default());
         if let Some(published) = &view.published {
-            let head = self.head_in_info(&published.dictionary, endpoint.unwrap_or(Endpoint::Client), state, arguments);
-            lock(&self.activity.key_counts).apply(&mut figures.facts, published, head);
+            let ranges = self.ranges_in_info(published, endpoint.unwrap_or(Endpoint::Client), state, arguments);
+            lock(&self.activity.key_counts).apply(&mut figures.facts, published, ranges.as_deref());
         }
         if endpoint.is_some_and(|endpoint| self.info_request(endpoint, state, arguments).needs_peers) {
             mesh_figures::add_peers(self, &mut figures);
@@ -56,18 +55,20 @@ impl Node {
         if self.reports_on_mesh(endpoint) { InfoRequest::of(state, arguments) } else { InfoRequest::default() }
     }
 
-    /// The node whose ranges an `INFO` counts the keys of. None for the whole mesh.
-    pub fn head_in_info(
+    /// The ranges whose keys an `INFO` counts. None for the whole mesh.
+    pub fn ranges_in_info(
         &self,
-        dictionary: &Dictionary,
+        published: &Published,
         endpoint: Endpoint,
         state: &ConnectionState,
         arguments: &[Bytes],
-    ) -> Option<NodeId> {
+    ) -> Option<Vec<RangeId>> {
         if self.reports_on_mesh(endpoint) && InfoRequest::of(state, arguments).is_for_node {
-            return Some(self.me.id);
+            return Some(headed_ranges(published, self.me.id));
         }
-        counted_head(dictionary, self.me.id, endpoint)
+        let dictionary = &published.dictionary;
+        (endpoint != Endpoint::Client)
+            .then(|| dictionary.ranges_of_primary(primary_of(dictionary, self.me.id, endpoint)))
     }
 }
 
@@ -101,19 +102,9 @@ pub fn view_for(node: &Node, spec: &Spec, client: u64, endpoint: Endpoint, publi
 /// The node for whose slots an endpoint of node `me` answers.
 pub fn primary_of(dictionary: &Dictionary, me: NodeId, endpoint: Endpoint) -> NodeId {
     match endpoint {
-        Endpoint::Replica => followed_by(dictionary, me).unwrap_or(me),
+        Endpoint::Replica => dictionary.followed_by(me),
         Endpoint::Client | Endpoint::Cluster => me,
     }
-}
-
-/// The node whose ranges `DBSIZE` counts the keys of, at an endpoint of node `me`. None for the whole mesh.
-pub fn counted_head(dictionary: &Dictionary, me: NodeId, endpoint: Endpoint) -> Option<NodeId> {
-    if endpoint == Endpoint::Client {
-        return None;
-    }
-    let primary = primary_of(dictionary, me, endpoint);
-    let has_all_slots = has_single_head(dictionary) && heads_a_slot(dictionary, primary);
-    (!has_all_slots).then_some(primary)
 }
 
 /// The node's identity, with the mesh-wide settings in place of its own.

@@ -20,7 +20,7 @@ pub use self::forecast::Forecast;
 use self::group_change::GroupChange;
 use self::index_change::IndexChange;
 pub use self::liveness::{HealthProblem, HeartbeatBody, LinkSymptom, LivenessMessage};
-pub use self::log::{LogEntry, Proposal};
+pub use self::log::{LogEntry, Proposal, SlotOwners};
 pub use self::regroup::{Regroup, ShardMessage};
 use self::report::Report;
 pub use self::trigger::Trigger;

@@ -104,13 +104,11 @@ fn a_replica_serves_typed_reads_with_read_any() {
     assert_script(&mut connect(&mesh.nodes[0].client), &tag);
     let members: String = (0..500).map(|number| format!(" {number} member{number}")).collect();
     assert_eq!(call(&mut connect(&mesh.nodes[0].client), &format!("ZADD {tag}{members}")), Reply::Integer(500));
-    // The cluster port does not forward, so an answer comes from this replica.
-    let mut reader = connect(&mesh.nodes[0].cluster);
-    call(&mut reader, "READONLY");
+    // A replica that is not the head reads its own copy for the client port.
+    let mut reader = connect(&mesh.nodes[0].client);
     for (read, expected) in [("ZRANGE @ 7 7 WITHSCORES", "member7 7"), ("ZINTERCARD 2 @ @", "500")] {
         until(read, Duration::from_secs(20), || flat(&call(&mut reader, &read.replace('@', &tag))) == expected);
     }
-    // A connection that has just been redirected would be forwarded for a moment.
     let mut writer = connect(&mesh.nodes[0].cluster);
     call(&mut writer, "READONLY");
     assert!(flat(&call(&mut writer, &format!("ZPOPMIN {tag}"))).starts_with("MOVED "));

@@ -126,17 +126,16 @@ fn a_command_that_the_parser_skips_aborts_the_transaction() {
 }
 
 #[test]
-fn the_cluster_port_redirects_a_transaction_to_the_head() {
+fn the_cluster_port_redirects_a_transaction_to_its_primary() {
     let mesh = settled();
-    mesh.until_redirecting();
-    let holders = mesh.holders(0, "k");
-    let elsewhere = &mut connect(&mesh.nodes[holders[1]].cluster);
-    let moved = Reply::Error(format!("MOVED 7629 {}", mesh.nodes[holders[0]].cluster));
+    let primary = mesh.primary("k");
+    let elsewhere = &mut connect(&mesh.nodes[mesh.others(primary)[0]].cluster);
+    let moved = Reply::Error(format!("MOVED 7629 {}", mesh.nodes[primary].cluster));
     assert_eq!(elsewhere.ask(&["WATCH", "k"]).expect("a reply"), moved);
     assert_eq!(try_pipeline(elsewhere, "MULTI;SET k 1").expect("replies")[1], moved);
     assert_eq!(pipeline(elsewhere, "EXEC;MULTI;PING;EXEC"), "EXECABORT OK QUEUED [PONG]");
-    let head = &mut connect(&mesh.nodes[holders[0]].cluster);
-    assert_eq!(pipeline(head, "WATCH k;MULTI;INCR k;EXEC"), "OK OK QUEUED [1]");
+    let client = &mut connect(&mesh.nodes[primary].cluster);
+    assert_eq!(pipeline(client, "WATCH k;MULTI;INCR k;EXEC"), "OK OK QUEUED [1]");
 }
 
 #[test]

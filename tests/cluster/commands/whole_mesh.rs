@@ -74,7 +74,7 @@ fn wait_and_waitaof_count_the_replicas_that_are_left_when_the_earlier_writes_are
     let lines = [&format!("SET {key} v"), "WAIT 2 100", "WAITAOF 1 2 100", &format!("GET {key}")];
     let mut client = connect(&mesh.nodes[0].client);
     assert_eq!(pipeline(&mut client, lines), counts(2));
-    assert_eq!(pipeline(&mut connect(&mesh.nodes[0].cluster), lines), counts(2));
+    assert_eq!(pipeline(&mut connect(&mesh.nodes[mesh.primary(&key)].cluster), lines), counts(2));
 
     // The write waits until the paused replica is removed, which is after WAIT has arrived.
     let commander = mesh.commander(&[0, 1, 2]).0;

@@ -176,10 +176,13 @@ fn assert_renames_are_atomic(mesh: &Mesh, keys: &[String]) {
 fn keys_sees_one_instant_of_a_packed_mesh_that_takes_several_scans() {
     let mesh = Mesh::of(Plan::of(2, 2).with_spread("auto").without_learning());
     mesh.until_settled(0, PATIENCE);
-    let fill = ["EVAL", "for number = 1, 20000 do redis.call('SET', 'other:' .. number, 1) end", "0"];
+    let fill = ["EVAL", "for number = 1, 1000 do redis.call('SET', ARGV[1] .. number, 1) end", "0"];
     for database in [0, 1] {
         let client = &mut connect(&mesh.nodes[0].client, database);
-        assert_eq!(show(client.ask(&fill).expect("a reply")), "nil");
+        for part in 0..20 {
+            let prefix = format!("other:{part}:");
+            assert_eq!(show(client.ask(&[&fill[..], &[&prefix]].concat()).expect("a reply")), "nil");
+        }
         assert_eq!(ask(client, "KEYS *").split(' ').count(), 20_000);
     }
     assert_renames_are_atomic(&mesh, &(0..6).map(|number| format!("key:{number}")).collect::<Vec<_>>());

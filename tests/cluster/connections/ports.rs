@@ -94,42 +94,6 @@ fn the_cluster_port_redirects_and_pipelines_keep_their_order() {
 }
 
 #[test]
-fn a_readonly_connection_reads_from_any_replica() {
-    let mesh = Mesh::of(Plan::of(3, 3).spread().with("KEYVAL__REPLICATION__READ_ANY", "true"));
-    mesh.until_well(0, 3, Duration::from_secs(30));
-    let names: Vec<String> = (0..60).map(|key| format!("key:{key}")).collect();
-    for name in &names {
-        assert_eq!(mesh.ask(1, &["SET", name, name]).expect("a reply"), Reply::Simple("OK".into()));
-    }
-    let mut connection = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a connection");
-    let moved = |connection: &mut Client| {
-        let ask = |name: &String| match connection.ask(&["GET", name]).expect("a reply") {
-            Reply::Error(_) => 1,
-            value => {
-                assert_eq!(value, Reply::Bulk(name.clone()));
-                0
-            }
-        };
-        names.iter().map(ask).sum::<usize>()
-    };
-    let others = |connection: &mut Client| {
-        let Reply::Array(runs) = connection.ask(&["CLUSTER", "SLOTS"]).expect("a reply") else {
-            panic!("runs of slots")
-        };
-        runs.iter().all(|run| matches!(run, Reply::Array(run) if run.len() == 5))
-    };
-    until("heads are balanced, and reads are redirected to them", Duration::from_secs(20), || {
-        moved(&mut connection) > 20
-    });
-    assert!(!others(&mut connection), "replicas are not listed before READONLY");
-    assert_eq!(connection.ask(&["READONLY"]).expect("a reply"), Reply::Simple("OK".into()));
-    until("this node serves reads of every range", Duration::from_secs(10), || moved(&mut connection) == 0);
-    assert!(others(&mut connection), "all replicas are listed");
-    assert_eq!(connection.ask(&["READWRITE"]).expect("a reply"), Reply::Simple("OK".into()));
-    until("reads are redirected again", Duration::from_secs(5), || moved(&mut connection) > 20);
-}
-
-#[test]
 fn a_password_is_required_when_one_is_set() {
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
     let mut client = mesh.client(0);

@@ -1,6 +1,7 @@
 //! The push frames of `CLIENT MAINT_NOTIFICATIONS`: a client that follows only them has the right slot map.
 
 mod fixed_roles;
+mod steady_slots;
 mod valkey_tools;
 
 use std::collections::BTreeSet;
@@ -56,8 +57,8 @@ impl Subscriber {
 
     /// Reads a start and its end, and applies the moves. Returns their sequence number, unless nothing has moved.
     ///
-    /// The first end may lack its start and repeat what `heads` has, if its moves preceded the connection.
-    fn follow(&mut self, heads: &mut [String], is_first: bool) -> Option<usize> {
+    /// The first end may lack its start and repeat what `map` has, if its moves preceded the connection.
+    fn follow(&mut self, map: &mut [String], is_first: bool) -> Option<usize> {
         let (mut end, mut sequence) = self.header();
         let has_start = end == (3, "SMIGRATING".into());
         assert!(has_start || is_first, "{end:?} without a start");
@@ -73,7 +74,7 @@ impl Subscriber {
             assert_eq!(self.number('*'), 3);
             let (from, to) = (self.text(), self.text());
             for slot in slots(&self.text()) {
-                let known = std::mem::replace(&mut heads[slot], to.clone());
+                let known = std::mem::replace(&mut map[slot], to.clone());
                 assert!(known == from || !has_start, "slot {slot} was on {known}, not on {from}");
             }
         }
@@ -87,16 +88,16 @@ fn slots(list: &str) -> Vec<usize> {
     runs.flat_map(|(first, last)| number(first)..=number(last)).collect()
 }
 
-/// The address of each slot's head, by `CLUSTER SLOTS`.
-fn heads(mesh: &Mesh) -> Vec<String> {
-    let Ok(Reply::Array(runs)) = mesh.ask(0, &["CLUSTER", "SLOTS"]) else { panic!("no slot map") };
-    let heads = runs.iter().flat_map(|run| {
+/// The address of each slot's primary, by `CLUSTER SLOTS`.
+fn primaries(mesh: &Mesh, at: usize) -> Vec<String> {
+    let Ok(Reply::Array(runs)) = mesh.ask(at, &["CLUSTER", "SLOTS"]) else { panic!("no slot map") };
+    let map = runs.iter().flat_map(|run| {
         let Reply::Array(run) = run else { panic!("{run:?}") };
         let [Reply::Integer(first), Reply::Integer(last), Reply::Array(head), ..] = &run[..] else { panic!("{run:?}") };
         let [host, port] = [0, 1].map(|index| head[index].text().expect("an address"));
         vec![format!("{host}:{port}"); (last - first + 1) as usize]
     });
-    heads.collect()
+    map.collect()
 }
 
 #[test]
@@ -105,19 +106,19 @@ fn the_frames_alone_keep_a_slot_map_right_through_a_join_and_a_failover() {
     mesh.until_settled(0, PATIENCE);
     let mut subscriber = Subscriber::connect(&mesh.nodes[0].cluster);
     let mut plain = Subscriber::connect(&mesh.nodes[0].client);
-    let (mut known, mut sequences) = (heads(&mesh), BTreeSet::new());
+    let (mut known, mut sequences) = (primaries(&mesh, 0), BTreeSet::new());
     let mut catch_up = |mesh: &Mesh| {
-        while known != heads(mesh) {
+        while known != primaries(mesh, 0) {
             assert!(subscriber.follow(&mut known, sequences.is_empty()).is_none_or(|number| sequences.insert(number)));
         }
     };
     let joiner = mesh.add(0);
     mesh.until_well(0, 4, PATIENCE);
     mesh.until_settled(0, PATIENCE);
-    assert!(heads(&mesh).contains(&mesh.nodes[joiner].cluster));
+    assert!(primaries(&mesh, 0).contains(&mesh.nodes[joiner].cluster));
     catch_up(&mesh);
     mesh.kill(1);
-    until("the ranges have new heads", PATIENCE, || !heads(&mesh).contains(&mesh.nodes[1].cluster));
+    until("the slots have new primaries", PATIENCE, || !primaries(&mesh, 0).contains(&mesh.nodes[1].cluster));
     catch_up(&mesh);
     plain.0.get_mut().write_all(b"PING\r\n").expect("sent");
     assert_eq!(plain.line(), "+PONG");

@@ -540,6 +540,16 @@ impl Mesh {
         });
     }
 
+    /// The node whose cluster port takes a key.
+    pub fn primary(&self, key: &str) -> usize {
+        self.until_redirecting();
+        let takes_key = |node: &Node| {
+            let mut client = Client::connect(&node.cluster, PATIENCE * 10).expect("the node runs");
+            !matches!(client.ask(&["TYPE", key]).expect("a reply"), Reply::Error(_))
+        };
+        self.nodes.iter().position(takes_key).expect("the slot has a primary")
+    }
+
     /// The incarnation of a node that another one knows.
     pub fn incarnation(&self, at: usize, node: usize) -> Option<u64> {
         let nodes = self.ctl(at, &["nodes"])?;

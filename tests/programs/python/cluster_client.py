@@ -44,10 +44,10 @@ STEPS = {
     "read": read,
     "recover": recover,
     "scan": lambda client: len(set(client.scan_iter())),
-    "keys": lambda client: len(client.keys()),
-    "dbsize": lambda client: client.dbsize(),
+    "keys": lambda client: len(client.keys(target_nodes=RedisCluster.PRIMARIES)),
+    "dbsize": lambda client: client.dbsize(target_nodes=RedisCluster.PRIMARIES),
     "script": lambda client: client.evalsha(client.script_load("return #KEYS"), 1, KEYS[0]),
-    "flushall": lambda client: client.flushall(),
+    "flushall": lambda client: all(client.flushall().values()),
 }
 
 

@@ -16,7 +16,7 @@ use keyval_dictionary::groups::GroupChange;
 use keyval_dictionary::spread::has_drones_to_spread_over;
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Chain, Command, OwnershipMessage, SetChain};
-use keyval_types::{Incarnation, Instant, NodeId, RangeId, ShardId, Term};
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, RangeId, ShardId, Term};
 
 use super::Effect;
 use super::allowed_regroups::AllowedRegroups;
@@ -265,6 +265,7 @@ impl LeaderState {
         let proposal = proposal
             .or_else(|| self.create_ranges(dictionary).map(Proposal::from))
             .or_else(|| self.record_workers(dictionary))
+            .or_else(|| self.assign_slots(dictionary))
             .or_else(|| ends_urgency.then(|| GroupChange::EndUrgency.to_proposal()))
             .or_else(|| self.forecaster.spread().map(|change| change.to_proposal()));
         if let Some(proposal) = proposal {
@@ -280,6 +281,12 @@ impl LeaderState {
         let reports: Vec<(NodeId, u16)> =
             self.reported_workers.iter().map(|(node, (_, count))| (*node, *count)).collect();
         (!reports.is_empty()).then_some(Proposal::Workers(reports))
+    }
+
+    /// The proposal for the planned owners of the slots, if the dictionary has others.
+    fn assign_slots(&self, dictionary: &Dictionary) -> Option<Proposal> {
+        let owners = self.target.owners.as_ref().filter(|owners| dictionary.slot_owners() != Some(*owners))?;
+        (dictionary.feature_level() >= FeatureLevel::SLOT_OWNERS).then(|| Proposal::AssignSlots(owners.clone()))
     }
 
     /// Queues an operator's change to a node.

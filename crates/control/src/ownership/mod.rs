@@ -67,6 +67,7 @@ mod scripts;
 mod settings;
 mod settled;
 mod shard_messages;
+mod slots;
 mod steps;
 #[cfg(test)]
 pub(crate) mod tests;

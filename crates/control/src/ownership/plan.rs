@@ -7,9 +7,11 @@ use std::sync::Arc;
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
 use keyval_dictionary::Dictionary;
 use keyval_dictionary::groups::{Affinities, Footprints};
+use keyval_messages::node::SlotOwners;
 use keyval_messages::ownership::{Chain, FormerReplica, Member, Replica, ReplicaState};
 use keyval_types::{Instant, NodeId, RangeId, ShardId, Version};
 
+use super::allowed_regroups::awaited_drones;
 use super::avoidance::{Avoidance, remove_unwanted};
 use super::drain::{describe_moves, may_drain};
 use super::fitness::Fitness;
@@ -17,6 +19,7 @@ use super::head_sharing::HeadSharing;
 use super::homes::HomeRanges;
 use super::layout::ShardTargets;
 use super::leader::LeaderState;
+use super::slots;
 
 /// The plan and the inputs that it was computed from.
 #[derive(Debug, Default)]
@@ -45,6 +48,10 @@ pub(super) struct Plan {
     pub sharing: HeadSharing,
     /// The links and the heads that the plan avoids.
     pub avoidance: Avoidance,
+    /// The absent drones that kept their slots at the time of planning.
+    awaited_owners: Vec<NodeId>,
+    /// Present if the owners of the slots must follow this plan.
+    pub owners: Option<SlotOwners>,
 }
 
 impl Plan {
@@ -119,7 +126,10 @@ impl LeaderState {
         let inputs = (self.eligible(dictionary, None), dictionary.settings.factor, self.restarting.nodes());
         let have_absences_changed = self.regroups && self.target.sharing.update(now, dictionary, &self.liveness);
         let avoidance = Avoidance::new(&self.liveness.fitness);
+        let available = self.available(&inputs.0);
+        let awaited_owners = self.awaited_owners(now, dictionary, &available);
         let is_same = self.target.inputs.as_ref() == Some(&inputs)
+            && self.target.awaited_owners == awaited_owners
             && !have_absences_changed
             && self.target.is_packed == dictionary.is_packed()
             && self.target.avoidance == avoidance
@@ -129,10 +139,14 @@ impl LeaderState {
             self.target.follow(dictionary);
             return;
         }
-        let available = self.available(&inputs.0);
         let followed = self.target.followed(dictionary);
         self.target.homes.record_absences(dictionary, &followed, |node| available.contains(&node));
-        let mut plan = self.targets(dictionary, &inputs.0, &avoidance);
+        let present: Vec<Drone> = inputs.0.iter().filter(|drone| available.contains(&drone.node)).cloned().collect();
+        let valid = slots::valid_owners(dictionary, &present, &awaited_owners);
+        let leading = valid.filter(|_| !dictionary.is_packed() && awaited_owners.is_empty());
+        let mut plan = self.targets(dictionary, &inputs.0, &avoidance, leading);
+        let keeps_owners = leading.map_or(valid.is_some(), |owners| slots::align(&mut plan, owners, dictionary));
+        let owners = if keeps_owners { None } else { slots::new_owners(&plan, dictionary, &present) };
         avoidance.apply(&mut plan, dictionary, &available);
         if dictionary.is_packed() {
             let first = plan[0].clone();
@@ -158,6 +172,8 @@ impl LeaderState {
             homes,
             sharing: HeadSharing::default(),
             avoidance,
+            awaited_owners,
+            owners,
         };
         if let Some(shared) = sharing.share(dictionary, &self.target) {
             self.target.shards = ShardTargets::new(dictionary, &shared, false);
@@ -193,13 +209,31 @@ impl LeaderState {
         drones
     }
 
+    /// The owners of slots that can take no ranges for now, but are expected to again.
+    fn awaited_owners(&self, now: Instant, dictionary: &Dictionary, available: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let owners = dictionary.slot_owners().into_iter().flat_map(|owners| owners.drones.keys());
+        let absent = owners.filter(|node| !available.contains(node)).filter_map(|node| dictionary.member(*node));
+        let is_expected = |node: &NodeId| {
+            self.restarting.contains(*node)
+                || self.liveness.fitness.node(*node).replica != Fitness::Down
+                || awaited_drones(now, dictionary, &self.liveness).any(|member| member.node.id == *node)
+        };
+        absent.filter(|member| !member.drains).map(|member| member.node.id).filter(is_expected).collect()
+    }
+
     /// The given drones without those that are restarting.
     fn available(&self, drones: &[Drone]) -> BTreeSet<NodeId> {
         drones.iter().map(|drone| drone.node).filter(|node| !self.restarting.contains(*node)).collect()
     }
 
-    /// Plans the replicas of each range among these drones, head first.
-    fn targets(&self, dictionary: &Dictionary, drones: &[Drone], avoidance: &Avoidance) -> Vec<Vec<NodeId>> {
+    /// Plans the replicas of each range among these drones, head first. It prefers the `owners` as heads.
+    fn targets(
+        &self,
+        dictionary: &Dictionary,
+        drones: &[Drone],
+        avoidance: &Avoidance,
+        owners: Option<&SlotOwners>,
+    ) -> Vec<Vec<NodeId>> {
         let (factor, available) = (usize::from(dictionary.settings.factor), self.available(drones));
         let present = |(range, chain): (RangeId, &Arc<Chain>)| {
             let mut present = current_replicas(dictionary, chain);
@@ -235,6 +269,10 @@ impl LeaderState {
             // Count a hand-over in progress as done. Otherwise a new plan might balance the heads by picking other ranges.
             if let Some(next) = self.reports.next_head(shard, chain.epoch) {
                 present.holders.sort_by_key(|node| *node != next);
+            }
+            let owners = owners.filter(|_| dictionary.footprints().is_unused());
+            if let Some(owner) = owners.and_then(|owners| owners.ranges.get(usize::from(range.0))) {
+                slots::assume_head(&mut present, *owner, factor);
             }
             present
         };
@@ -289,7 +327,7 @@ impl LeaderState {
         let member = dictionary.member(leaver).ok_or_else(|| format!("no node {leaver} is on the roster"))?;
         may_drain(member, dictionary, &self.liveness)?;
         let drones = self.eligible(dictionary, Some(leaver));
-        Ok(describe_moves(dictionary, &self.targets(dictionary, &drones, &self.target.avoidance)))
+        Ok(describe_moves(dictionary, &self.targets(dictionary, &drones, &self.target.avoidance, None)))
     }
 }
 

@@ -1,9 +1,8 @@
 //! Whether most commands of a packed mesh come through the cluster port.
 //!
-//! Cluster clients expect several primaries. After a failure, some ask only the other primaries for
-//! the new slot map, and a packed mesh has none.
+//! The primaries forward most of those, which a spread saves.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use keyval_types::{Instant, NodeId};
@@ -17,7 +16,7 @@ const PERIODS: usize = 6;
 /// Fewer commands in a period may be typed by hand, or come from a health check.
 const MIN_COMMANDS: u64 = 20;
 
-/// The running totals of the shard's head.
+/// The running totals of the shard's head, and of all cluster ports.
 #[derive(Clone, Copy, Debug)]
 struct Totals {
     at: Instant,
@@ -38,41 +37,46 @@ pub(super) struct Streak {
     pub unsharded_share: f64,
 }
 
-/// The head's totals at the boundaries of the current streak, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct ClusterClients(VecDeque<Totals>);
+pub(super) struct ClusterClients {
+    /// The totals at the boundaries of the current streak, oldest first.
+    totals: VecDeque<Totals>,
+    /// The commands of each node's cluster port.
+    by_node: BTreeMap<NodeId, u64>,
+}
 
 impl ClusterClients {
-    /// Takes a node's report, which counts only if the node heads the shard.
-    pub fn record(&mut self, head: NodeId, load: &NodeLoad) {
+    /// Takes a node's report. Only the head's ends a period.
+    pub fn record(&mut self, node: NodeId, load: &NodeLoad) {
+        self.by_node.insert(node, load.cluster_port_commands);
         let Some(packed) = load.packed else { return };
         let new = Totals {
             at: load.at,
-            head,
+            head: node,
             commands: packed.total.commands,
-            cluster_port: load.cluster_port_commands,
+            cluster_port: self.by_node.values().sum(),
             multi_key: packed.total.multi_key,
             unsharded: load.ranges.iter().map(|range| range.commands).sum(),
         };
-        if let Some(last) = self.0.back() {
-            let is_comparable = last.head == head && last.at <= new.at && last.commands <= new.commands;
+        if let Some(last) = self.totals.back() {
+            let is_comparable = last.head == node && last.at <= new.at && last.commands <= new.commands;
             if is_comparable && new.at.since(last.at) < PERIOD {
                 return;
             }
             let cluster_port = new.cluster_port.saturating_sub(last.cluster_port);
             if !is_comparable || cluster_port < MIN_COMMANDS || cluster_port <= (new.commands - last.commands) / 2 {
-                self.0.clear();
+                self.totals.clear();
             }
         }
-        if self.0.len() > PERIODS {
-            self.0.pop_front();
+        if self.totals.len() > PERIODS {
+            self.totals.pop_front();
         }
-        self.0.push_back(new);
+        self.totals.push_back(new);
     }
 
     pub fn streak(&self) -> Option<Streak> {
-        let first = self.0.front()?;
-        let last = self.0.back()?;
+        let first = self.totals.front()?;
+        let last = self.totals.back()?;
         let commands = (last.commands - first.commands).max(1) as f64;
         Some(Streak {
             duration: last.at.since(first.at),

@@ -78,10 +78,9 @@ impl Spreader {
 
     /// Notes that `loads` has a new report from this node.
     pub fn record(&mut self, now: Instant, dictionary: &Dictionary, loads: &Loads, node: NodeId) {
-        if let Some(load) = loads.node(node)
-            && let Some(packed) = load.packed
-        {
-            self.cluster_clients.record(node, load);
+        let Some(load) = loads.node(node) else { return };
+        self.cluster_clients.record(node, load);
+        if let Some(packed) = load.packed {
             self.mix.record(now, node, packed.total);
             self.memory.record(now, dictionary, loads);
         }

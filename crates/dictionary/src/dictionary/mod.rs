@@ -26,6 +26,7 @@ mod roster;
 pub mod scripts;
 mod settings;
 mod shards;
+mod slots;
 mod snapshot;
 mod spread;
 mod successor;
@@ -69,6 +70,7 @@ use crate::memory_rules::MemoryRules;
 use crate::operations::Operations;
 use lease_terms::LeaseTerms;
 use shards::Shards;
+use slots::SlotMap;
 use spread::Layout;
 
 /// The mesh's replicated metadata. It is identical on all nodes at the same version.
@@ -120,6 +122,8 @@ pub struct Dictionary {
     indexes: Arc<Indexes>,
     /// The overrides of node settings, and the progress of the followers.
     operations: Arc<Operations>,
+    /// The slot map of cluster clients.
+    slots: Option<Arc<SlotMap>>,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
@@ -234,6 +238,7 @@ impl Dictionary {
             backups: Arc::default(),
             indexes: Arc::default(),
             operations: Arc::default(),
+            slots: None,
             feature_level,
             compatibility: Compatibility::of_level(feature_level),
             reported: ReportedLevels::default(),
@@ -276,6 +281,7 @@ impl Dictionary {
             backups: Arc::default(),
             indexes: Arc::default(),
             operations: Arc::default(),
+            slots: None,
             feature_level,
             compatibility: Compatibility::of_level(feature_level),
             reported,
@@ -296,11 +302,13 @@ impl Dictionary {
             Proposal::Indexes(change) => self.change_indexes(change),
             Proposal::Report(report) => self.record_report(report),
             Proposal::AcceptLoss(ranges) => self.accept_loss(ranges),
+            Proposal::AssignSlots(owners) => self.assign_slots(owners),
         };
         assert!(self.version == version, "only apply raises the version");
         match outcome {
             Ok(events) => {
                 self.version = version.next();
+                self.update_primaries();
                 (Applied::Changed(self.version), events)
             }
             Err(reason) => (Applied::Nothing(reason), Vec::new()),

@@ -15,6 +15,7 @@ use crate::dictionary::groups::check_table;
 use crate::dictionary::lease_terms::LeaseTerms;
 use crate::dictionary::memory_rules::check_rules;
 use crate::dictionary::shards::{ShardRecord, Shards};
+use crate::dictionary::slots::SlotMap;
 use crate::dictionary::spread::Layout;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::groups::{Affinities, Footprints};
@@ -104,6 +105,9 @@ pub(super) struct Snapshot {
     /// Present after an override or a report, which need feature level 10.
     #[serde(default, skip_serializing_if = "Operations::is_unused")]
     operations: Arc<Operations>,
+    /// Present once the slots have owners, which needs feature level 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slots: Option<Arc<SlotMap>>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -190,6 +194,7 @@ impl From<Dictionary> for Snapshot {
             layout: dictionary.layout,
             indexes: dictionary.indexes,
             operations: dictionary.operations,
+            slots: dictionary.slots,
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -254,6 +259,13 @@ impl TryFrom<Snapshot> for Dictionary {
         if feature_level < FeatureLevel::SEARCH && !snapshot.indexes.is_unused() {
             return Err("the search indexes contradict the feature level".into());
         }
+        if snapshot
+            .slots
+            .as_ref()
+            .is_some_and(|it| feature_level < FeatureLevel::SLOT_OWNERS || !it.has_ranges(sharded))
+        {
+            return Err("the slot map contradicts the feature level or the ranges".into());
+        }
         let shards = Arc::new(Shards::restore(snapshot.shards, &mut chains)?);
         if feature_level < FeatureLevel::ACTIVE_WORKERS && shards.has_chosen_workers() {
             return Err("the workers of the shards contradict the feature level".into());
@@ -285,6 +297,7 @@ impl TryFrom<Snapshot> for Dictionary {
             backups: snapshot.backups,
             indexes: snapshot.indexes,
             operations: snapshot.operations,
+            slots: snapshot.slots,
         })
     }
 }

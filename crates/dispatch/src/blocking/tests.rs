@@ -56,7 +56,7 @@ impl Case {
         let mut effects = Vec::new();
         self.command.step(self.now, input, &mut effects);
         let show = |effect| match effect {
-            Effect::Send { request, .. } | Effect::Notify(request) => describe(&request),
+            Effect::Send(request) | Effect::Notify(request) => describe(&request),
             Effect::Finish(Some(Reply::Error(text))) => text.split(' ').next().unwrap_or_default().to_owned(),
             Effect::Finish(Some(reply)) => format!("{reply:?}"),
             effect => format!("{effect:?}"),

@@ -1,6 +1,6 @@
 //! The slot maps: `CLUSTER SLOTS`, `SHARDS`, `NODES` and `REPLICAS`.
 //!
-//! Adjacent ranges with the same head form one run. Addresses are those of the cluster and replica
+//! Adjacent ranges with the same primary form one run. Addresses are those of the cluster and replica
 //! ports, whichever port was asked, and are spelled as in `MOVED`. A node without an address is left
 //! out.
 
@@ -12,7 +12,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Member, MemberState, Role};
 use keyval_types::{MeshId, NodeId, Slot};
 
-use super::roles::{Replica, Roles, is_offered, replica_address};
+use super::roles::{Replica, Roles, is_offered};
 use super::{host_and_port, node_hex};
 use crate::errors;
 use crate::view::View;
@@ -59,37 +59,25 @@ pub(super) fn shard_id(view: &View) -> String {
     node_hex(view.mesh().unwrap_or(MeshId(0)), primary.map_or(view.me.node, |primary| primary.node.id))
 }
 
-/// The runs of slots in order, each with its head and, if `with_others`, the other replicas that serve reads.
-fn runs(published: &Published, with_others: bool) -> Vec<(Run, Vec<&Member>)> {
-    let dictionary = &published.dictionary;
-    let ranges = dictionary.sharded_ranges();
-    let mut runs: Vec<(Run, Vec<&Member>)> = Vec::new();
-    for (range, chain) in dictionary.sharded() {
-        let Some(head) = chain.head() else { continue };
-        let others = chain.serving().filter(|other| with_others && other.node != head.node);
-        let members = std::iter::once(head).chain(others).filter_map(|holder| dictionary.roster.get(&holder.node));
-        let members: Vec<&Member> =
-            members.filter(|member| host_and_port(&member.node.addresses.cluster).is_some()).collect();
-        if members.first().is_none_or(|first| first.node.id != head.node) {
-            continue;
-        }
-        let (Slot(first), Slot(last)) = range.slots(ranges);
+/// The runs of slots in order, each with its primary.
+fn runs(dictionary: &Dictionary) -> Vec<(Run, &Member)> {
+    let mut runs: Vec<(Run, &Member)> = Vec::new();
+    for (range, _) in dictionary.sharded() {
+        let primary = dictionary.primary_of(range).and_then(|node| dictionary.member(node));
+        let Some(primary) = primary.filter(|it| host_and_port(&it.node.addresses.cluster).is_some()) else { continue };
+        let (Slot(first), Slot(last)) = range.slots(dictionary.sharded_ranges());
         match runs.last_mut() {
-            Some((run, before)) if are_same(before, &members) && run.1 + 1 == first => run.1 = last,
-            _ => runs.push(((first, last), members)),
+            Some((run, before)) if before.node.id == primary.node.id && run.1 + 1 == first => run.1 = last,
+            _ => runs.push(((first, last), primary)),
         }
     }
     runs
 }
 
-fn are_same(some: &[&Member], others: &[&Member]) -> bool {
-    some.iter().map(|member| member.node.id).eq(others.iter().map(|member| member.node.id))
-}
-
 pub(super) fn runs_by_node(published: &Published) -> BTreeMap<NodeId, Vec<Run>> {
     let mut by_node: BTreeMap<NodeId, Vec<Run>> = BTreeMap::new();
-    for (run, members) in runs(published, false) {
-        by_node.entry(members[0].node.id).or_default().push(run);
+    for (run, primary) in runs(&published.dictionary) {
+        by_node.entry(primary.node.id).or_default().push(run);
     }
     by_node
 }
@@ -117,31 +105,17 @@ impl<'a> Map<'a> {
         endpoints.find(|endpoint| endpoint.id(self.dictionary.mesh).as_bytes() == id).ok_or_else(unknown)
     }
 
-    /// `CLUSTER SLOTS`. After `READONLY`, the replicas of a slot are the nodes with a copy, if those serve reads.
-    pub fn slots(&self, readonly: bool) -> Reply {
-        let dictionary = self.dictionary;
-        let lists_copies = readonly && dictionary.settings.read_any.is_some();
-        let fallback = self.roles.fallback_replica();
+    /// `CLUSTER SLOTS`
+    pub fn slots(&self) -> Reply {
         let mut descriptions = Vec::new();
-        for ((first, last), members) in runs(self.published, lists_copies) {
-            let (head, copies) = members.split_first().expect("a run has a head");
-            let mut replicas: Vec<Endpoint<'_>> = copies.iter().filter_map(|copy| self.reading_port(copy)).collect();
-            if replicas.is_empty() {
-                let offered = self.roles.replicas_of(head.node.id).filter(|it| is_offered(dictionary, it.member));
-                replicas.extend(offered.chain(fallback).map(Endpoint::of_replica));
-            }
-            let endpoints = std::iter::once(Endpoint::cluster_port(head)).chain(replicas);
+        for ((first, last), primary) in runs(self.dictionary) {
+            let replicas = self.roles.replicas_of(primary.node.id).filter(|it| is_offered(self.dictionary, it.member));
+            let endpoints = std::iter::once(Endpoint::cluster_port(primary)).chain(replicas.map(Endpoint::of_replica));
             let mut description = vec![Reply::Integer(first.into()), Reply::Integer(last.into())];
             description.extend(endpoints.filter_map(|endpoint| self.slot_node(endpoint)));
             descriptions.push(Reply::Array(description));
         }
         Reply::Array(descriptions)
-    }
-
-    /// The endpoint at which clients read from a node's copies.
-    fn reading_port(&self, member: &'a Member) -> Option<Endpoint<'a>> {
-        let address = replica_address(self.dictionary, member.node.id)?;
-        is_offered(self.dictionary, member).then_some(Endpoint { member, address, is_replica_port: true })
     }
 
     fn slot_node(&self, endpoint: Endpoint<'_>) -> Option<Reply> {
@@ -152,13 +126,11 @@ impl<'a> Map<'a> {
 
     /// `CLUSTER SHARDS`: each primary that has slots.
     pub fn shards(&self) -> Reply {
-        // An endpoint belongs to one shard.
-        let mut fallback = self.roles.fallback_replica();
         let descriptions = runs_by_node(self.published).into_iter().filter_map(|(node, runs)| {
             let slots = runs.into_iter().flat_map(|(first, last)| [first, last]);
             let slots = Reply::Array(slots.map(|slot| Reply::Integer(slot.into())).collect());
             let mut nodes = vec![self.shard_node(Endpoint::cluster_port(self.dictionary.member(node)?), "master")?];
-            let replicas = self.roles.replicas_of(node).chain(fallback.take()).map(Endpoint::of_replica);
+            let replicas = self.roles.replicas_of(node).map(Endpoint::of_replica);
             nodes.extend(replicas.filter_map(|replica| self.shard_node(replica, "replica")));
             Some(Reply::Map(vec![(Reply::text("slots"), slots), (Reply::text("nodes"), Reply::Array(nodes))]))
         });
@@ -229,7 +201,8 @@ impl<'a> Map<'a> {
             MemberState::Suspect => ("master,fail?", "disconnected"),
             _ => ("master", "connected"),
         };
-        let mut line = format!("{} {flags} - 0 0 {} {link}", self.line_start(endpoint)?, self.config_epoch(member));
+        let mut line =
+            format!("{} {flags} - 0 0 {} {link}", self.line_start(endpoint)?, self.dictionary.slots_changed().0);
         for (first, last) in runs {
             line += &if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
         }
@@ -242,15 +215,8 @@ impl<'a> Map<'a> {
             (false, true) => ("slave", "connected"),
             (false, false) => ("slave,fail", "disconnected"),
         };
-        let epoch = self.config_epoch(primary);
+        let epoch = self.dictionary.slots_changed().0;
         let primary = node_hex(self.dictionary.mesh, primary.node.id);
         Some(format!("{} {flags} {primary} 0 0 {epoch} {link}", self.line_start(endpoint)?))
-    }
-
-    /// A primary's `config-epoch`: the last dictionary version that changed a range that it heads.
-    fn config_epoch(&self, primary: &Member) -> u64 {
-        let chains = self.dictionary.sharded().map(|(_, chain)| chain);
-        let headed = chains.filter(|chain| chain.head().is_some_and(|head| head.node == primary.node.id));
-        headed.map(|chain| chain.changed.0).max().unwrap_or(0)
     }
 }

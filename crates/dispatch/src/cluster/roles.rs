@@ -5,12 +5,7 @@
 //!
 //! - Every cluster port is a primary, with or without slots.
 //! - Every drone's *replica port* is a replica. It forwards what it cannot answer itself, so it is
-//!   never behind, and a client with an old slot map can read any key there.
-//! - The steady drones form a ring, in which each one's replica port follows the drone before it.
-//!   A client that loses a primary thus knows an endpoint on another node.
-//! - The replica port of a drone that has failed or is leaving follows that drone itself, so that
-//!   no other primary loses its replica. While no steady drone has slots, the slot map also names
-//!   a replica port of a steady drone, because some clients forget every endpoint that it omits.
+//!   never behind. The dictionary says which primary it follows.
 
 use keyval_control::availability::Availability;
 use keyval_dictionary::Dictionary;
@@ -26,41 +21,15 @@ use crate::view::{PortKind, View};
 /// for one that is still loading.
 const OFFSET: i64 = 1;
 
-/// Whether all slots have the same head, or none has one.
-pub fn has_single_head(dictionary: &Dictionary) -> bool {
-    let mut heads = dictionary.sharded().map(|(_, chain)| chain.head().map(|head| head.node));
-    let first = heads.next();
-    heads.all(|head| Some(head) == first)
-}
-
-/// Whether the node heads at least one slot.
-pub fn heads_a_slot(dictionary: &Dictionary, node: NodeId) -> bool {
-    dictionary.sharded().any(|(_, chain)| chain.head().is_some_and(|head| head.node == node))
-}
-
-/// The node whose cluster port the replica port of `node` follows. None if it has no replica port.
-pub fn followed_by(dictionary: &Dictionary, node: NodeId) -> Option<NodeId> {
-    let replicas = replica_ports(dictionary);
-    replicas.iter().find(|replica| replica.member.node.id == node).map(|replica| replica.primary.node.id)
-}
-
 /// The address of a drone's replica port.
 pub(super) fn replica_address(dictionary: &Dictionary, node: NodeId) -> Option<&str> {
     let address = dictionary.operations().replica_port(node)?;
     host_and_port(address).is_some().then_some(address)
 }
 
-fn is_leaving(dictionary: &Dictionary, member: &Member) -> bool {
-    member.drains || dictionary.is_closing(member.node.id)
-}
-
-fn is_steady(dictionary: &Dictionary, member: &Member) -> bool {
-    member.serves() && !is_leaving(dictionary, member)
-}
-
 /// Whether clients should connect to a node's ports. One that leaves closes them soon after its last slot has moved.
 pub(super) fn is_offered(dictionary: &Dictionary, member: &Member) -> bool {
-    member.serves() && (!is_leaving(dictionary, member) || heads_a_slot(dictionary, member.node.id))
+    dictionary.is_steady(member) || member.serves() && dictionary.has_slots(member.node.id)
 }
 
 /// An endpoint that is shown as a replica.
@@ -73,24 +42,13 @@ pub(crate) struct Replica<'a> {
     pub primary: &'a Member,
 }
 
-fn has_cluster_port(member: &Member) -> bool {
-    host_and_port(&member.node.addresses.cluster).is_some()
-}
-
 fn replica_ports(dictionary: &Dictionary) -> Vec<Replica<'_>> {
-    let mut replicas = Vec::new();
-    for member in dictionary.roster.values().filter(|member| has_cluster_port(member)) {
-        if let Some(address) = replica_address(dictionary, member.node.id) {
-            replicas.push(Replica { member, address, primary: member });
-        }
-    }
-    replicas.sort_by_key(|replica| replica.member.index);
-    let is_steady = |member: &Member| is_steady(dictionary, member);
-    let mut previous = replicas.iter().map(|replica| replica.member).rfind(|member| is_steady(member));
-    for replica in replicas.iter_mut().filter(|replica| is_steady(replica.member)) {
-        replica.primary = previous.replace(replica.member).expect("this drone is steady");
-    }
-    replicas
+    let pairs = dictionary.replica_pairs().into_iter();
+    pairs
+        .filter_map(|(member, primary)| {
+            Some(Replica { member, address: replica_address(dictionary, member.node.id)?, primary })
+        })
+        .collect()
 }
 
 /// The roles of all endpoints, as the asked one reports them.
@@ -128,16 +86,6 @@ impl<'a> Roles<'a> {
     /// The replicas of a node's cluster port.
     pub fn replicas_of(&self, primary: NodeId) -> impl Iterator<Item = Replica<'a>> {
         self.replicas.iter().copied().filter(move |replica| replica.primary.node.id == primary)
-    }
-
-    /// A replica port that stays open, if every drone with slots has failed or is leaving.
-    pub fn fallback_replica(&self) -> Option<Replica<'a>> {
-        let dictionary = &*self.published.dictionary;
-        let mut steady_drones = dictionary.drones().filter(|drone| is_steady(dictionary, drone));
-        if steady_drones.any(|drone| heads_a_slot(dictionary, drone.node.id)) {
-            return None;
-        }
-        self.replicas.iter().copied().find(|replica| is_steady(dictionary, replica.member))
     }
 
     /// The replication offset of every endpoint.

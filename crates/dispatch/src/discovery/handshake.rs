@@ -44,29 +44,8 @@ pub fn is_go_redis_probe(state: &ConnectionState, spec: &Spec, opens_in_lower_ca
     spec.name == "cluster|info" && (is_early_release || library(state) == "go-redis")
 }
 
-/// Whether the client is a cluster client that subscribes on one node for the whole cluster, as valkey-glide does in every language.
-pub fn subscribes_on_one_node(state: &ConnectionState) -> bool {
-    is_glide(state)
-}
-
 /// Whether the client reads the search replies of RESP2 in either protocol, because valkey-search has no others.
 pub fn reads_search_arrays(state: &ConnectionState) -> bool {
-    is_glide(state)
-}
-
-/// Whether the client takes its primaries from `CLUSTER SLOTS`, and so knows none without slots.
-pub fn knows_only_primaries_with_slots(state: &ConnectionState) -> bool {
-    let libraries = ["redis-py", "valkey-py", "ioredis", "iovalkey", "node-redis", "go-redis", "redis-rs"];
-    libraries.contains(&library(state)) || is_glide(state)
-}
-
-/// Whether the client drops a primary as soon as a push frame says that its last slot has moved, and then cannot continue a `SCAN`
-/// that it has begun there.
-pub fn drops_former_primaries(state: &ConnectionState) -> bool {
-    state.wants_topology && library(state) == "redis-py"
-}
-
-fn is_glide(state: &ConnectionState) -> bool {
     state.library.starts_with("Glide")
 }
 

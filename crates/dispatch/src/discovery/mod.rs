@@ -21,10 +21,7 @@ use keyval_types::{MeshId, NodeId};
 
 pub use events::Topology;
 pub(crate) use handshake::library;
-pub use handshake::{
-    Handshake, counts_as_use, drops_former_primaries, is_go_redis_probe, is_probe, knows_only_primaries_with_slots,
-    reads_search_arrays, standalone_refusal, subscribes_on_one_node,
-};
+pub use handshake::{Handshake, counts_as_use, is_go_redis_probe, is_probe, reads_search_arrays, standalone_refusal};
 pub use roles::{Roles, basis, first_use, pending_record, primary_in_use, record_of};
 pub(super) use table::COMMANDS;
 pub use table::{is_discovery, lists_replicas};

@@ -6,7 +6,7 @@ use keyval_types::{Address, Database, RangeId};
 use super::*;
 use crate::key_walk::Step;
 
-const NODE: Reach<'_> = Reach::Node(&[]);
+const NODE: Reach<'_> = Reach::of(&[]);
 
 fn queue() -> RangeId {
     group_range(RANGES, 0)
@@ -71,7 +71,7 @@ fn the_cluster_port_keeps_its_slot_rules() {
 #[test]
 fn commands_on_all_keys_cover_the_groups_and_carry_the_version() {
     let headed = [RangeId(3), RangeId(RANGES as u16), queue()];
-    assert_eq!(targets(RuleState::Settled, "SCAN 0", Reach::Node(&headed)), [RangeId(3), queue()]);
+    assert_eq!(targets(RuleState::Settled, "SCAN 0", Reach::of(&headed)), [RangeId(3), queue()]);
     assert_eq!(targets(RuleState::Settled, "DBSIZE", Reach::Mesh).len(), RANGES + 1);
     let flush = requests(RuleState::Settled, "FLUSHALL", Reach::Mesh);
     let unversioned = flush.iter().filter(|request| request.groups == 0).count();
@@ -91,13 +91,13 @@ fn a_command_on_all_keys_is_a_transaction_once_its_probes_are_answered() {
         assert_eq!(walk.advance(vec![Reply::ok()]), Step::Reply(Reply::ok()));
     }
     assert_eq!(plan_with(RuleState::Leaving, "FLUSHDB SOON", Reach::Mesh), Err(errors::syntax()));
-    assert_eq!(targets(RuleState::Leaving, "DBSIZE", Reach::Node(&[RangeId(3)])), [spanning()]);
+    assert_eq!(targets(RuleState::Leaving, "DBSIZE", Reach::of(&[RangeId(3)])), [spanning()]);
 }
 
 #[test]
 fn a_scan_step_never_asks_the_source_and_the_destination_of_a_key_together() {
     assert_eq!(targets(RuleState::Leaving, "SCAN 0", Reach::Mesh), [queue()]);
-    assert_eq!(targets(RuleState::Joining, "SCAN 0", Reach::Node(&[RangeId(3), queue()])), [RangeId(3)]);
+    assert_eq!(targets(RuleState::Joining, "SCAN 0", Reach::of(&[RangeId(3), queue()])), [RangeId(3)]);
 }
 
 /// Runs a command on the cluster port of a node that heads only the slots' range of `q:a`. Each scan finds `q:a` and a key of another
@@ -106,7 +106,7 @@ fn on_own_slots(state: RuleState, text: &str) -> (Vec<(RangeId, String)>, Reply)
     let own = range_of("q:a");
     let foreign = (0..).map(|number: u32| format!("q:{number}")).find(|key| range_of(key) != own).expect("a key");
     let page = Reply::Array(vec![Reply::text("0"), Reply::Array(vec![Reply::text("q:a"), Reply::text(foreign)])]);
-    let (mut sent, mut walk) = match plan_with(state, text, Reach::Node(&[own])) {
+    let (mut sent, mut walk) = match plan_with(state, text, Reach::of(&[own])) {
         Ok(Plan::Walk(walk)) => (Vec::new(), walk),
         Ok(Plan::Many(requests, merge)) => return (Vec::new(), merge.finish(vec![page; requests.len()])),
         other => panic!("{text}: {other:?}"),

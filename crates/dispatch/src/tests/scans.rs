@@ -88,7 +88,7 @@ proptest! {
     ) {
         let ranges = filled(&keys);
         let own: Vec<RangeId> = own.into_iter().map(RangeId).collect();
-        let reach = if is_cluster { Reach::Node(&own) } else { Reach::Mesh };
+        let reach = if is_cluster { Reach::of(&own) } else { Reach::Mesh };
         let (mut cursor, mut found, mut steps) = ("0".to_owned(), Vec::new(), 0);
         loop {
             let step;

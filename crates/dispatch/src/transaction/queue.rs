@@ -6,9 +6,8 @@ use bytes::Bytes;
 use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::MAX_TRANSACTION_BYTES;
 use keyval_messages::client::{CommandArgsVec, Reply};
-use keyval_messages::ownership::MemberState;
 use keyval_resp::{self as resp, ARGUMENT_OVERHEAD_BYTES};
-use keyval_types::{Database, RangeId, Slot};
+use keyval_types::Database;
 
 use super::Routing;
 use crate::errors;
@@ -109,7 +108,9 @@ fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), 
         _ if is_local(spec) => Ok(()),
         Work::PubSub(Command::Publish { .. }) => Ok(()),
         Work::Data(..) | Work::Walk(_) if routing.coordinates() && spec.group != "cluster" => Ok(()),
-        Work::Data(Route::Keys | Route::Split(_), _) => check_keys(spec, arguments, routing),
+        Work::Data(Route::Keys | Route::Split(_), _) => {
+            routing.layout.map.shared_range(keys(spec, arguments)).map(drop)
+        }
         Work::Data(..) | Work::Walk(_) if routing.layout.map.is_pinned() => Ok(()),
         Work::Data(..) | Work::Walk(_) => Err(errors::needs_pinned_database(spec.name)),
         _ => Err(errors::not_in_transaction(spec.name)),
@@ -128,26 +129,6 @@ fn check_select(selection: Option<Database>, routing: &Routing<'_>) -> Result<()
         }
         _ => Ok(()),
     }
-}
-
-fn check_keys(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
-    let range = routing.layout.map.shared_range(keys(spec, arguments))?;
-    // Any node serves the keys of a group.
-    let locator = routing.planner().locator();
-    if locator.groups().is_some() && keys(spec, arguments).any(|key| locator.range_of(key) != range) {
-        return Ok(());
-    }
-    keys(spec, arguments).next().and_then(|key| redirection(key, range, routing)).map_or(Ok(()), Err)
-}
-
-/// `MOVED` for a cluster client, if another node heads the range. A head that may have failed is left to the router, which waits for it.
-fn redirection(key: &[u8], range: RangeId, routing: &Routing<'_>) -> Option<Reply> {
-    let (me, dictionary) =
-        routing.redirects_from.zip(routing.dictionary).filter(|_| !routing.layout.map.is_pinned())?;
-    let head = dictionary.chains.get(usize::from(range.0))?.head().filter(|head| head.node != me)?;
-    let member = dictionary.roster.get(&head.node)?;
-    let is_up = member.standing != MemberState::Suspect && !dictionary.is_dead(head.node, head.incarnation);
-    is_up.then(|| errors::moved(Slot::of_key(key), &member.node.addresses.cluster))
 }
 
 fn too_large() -> Reply {

@@ -7,9 +7,9 @@ use keyval_types::{Address, RangeId};
 
 const LAYOUT: Layout = Layout { map: KeyMap::Sharded(16), sharded: 16, total: 17, database: Database::ZERO };
 /// The cluster port, which has no coordinator.
-const SHARDED: Routing<'_> = Routing { layout: LAYOUT, dictionary: None, redirects_from: Some(NodeId(1)) };
+const SHARDED: Routing<'_> = Routing { layout: LAYOUT, dictionary: None, is_from_client_port: false };
 const PINNED: Routing<'_> = Routing { layout: Layout { map: KeyMap::Pinned(RangeId(16)), ..LAYOUT }, ..SHARDED };
-const COORDINATED: Routing<'_> = Routing { redirects_from: None, ..SHARDED };
+const COORDINATED: Routing<'_> = Routing { is_from_client_port: true, ..SHARDED };
 
 /// Sends the commands, which `;` separates, and returns the step for the last.
 fn send(transaction: &mut Transaction, routing: &Routing<'_>, lines: &str) -> Step {
@@ -204,7 +204,7 @@ fn repeating_a_relocated_watch_does_not_hide_the_changes_in_between() {
 
 #[test]
 fn flushall_goes_to_the_coordinator_from_every_database() {
-    let pinned = Routing { redirects_from: None, ..PINNED };
+    let pinned = Routing { is_from_client_port: true, ..PINNED };
     for routing in [COORDINATED, pinned] {
         let step = send(&mut Transaction::default(), &routing, "MULTI; FLUSHALL; EXEC");
         assert!(matches!(&step, Step::Await(request, _) if request.to.range().is_none()), "{step:?}");

@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_flush_that_stays_stale_is_uncertain_if_a_range_has_applied_it() {
-        let on_cluster_port = Planning { reach: Reach::Node(&[RangeId(0), RangeId(1)]), ..planning(None) };
+        let on_cluster_port = Planning { reach: Reach::of(&[RangeId(0), RangeId(1)]), ..planning(None) };
         for (planning, first, code) in [
             (on_cluster_port, Reply::ok().into(), "-UNCERTAIN"),
             (on_cluster_port, Rejection::Stale.into(), "-TRYAGAIN"),

@@ -306,7 +306,13 @@ impl Links {
     /// Queues requests for the router, and returns their ticket.
     fn enqueue(&mut self, session: u64, requests: Vec<RangeRequest>) -> u64 {
         let ticket = OWN_TICKET | self.next_number();
-        self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false });
+        self.unsubmitted.push(Input::Submit {
+            ticket,
+            session,
+            requests,
+            is_from_client_port: true,
+            reads_here: false,
+        });
         ticket
     }
 

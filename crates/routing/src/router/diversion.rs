@@ -17,7 +17,7 @@ use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{Instant, RangeId};
+use keyval_types::Instant;
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Queue};
@@ -143,13 +143,6 @@ impl Router {
         self.batches[&command.batch].is_from_client_port
             || may_escape(&request.words)
             || self.dictionary().is_some_and(|known| known.is_group_range(request.range()))
-    }
-
-    /// The ranges that this node heads, in order.
-    fn own_ranges(&self) -> Vec<RangeId> {
-        let ranges = self.dictionary().into_iter().flat_map(|dictionary| dictionary.ranges());
-        let own = ranges.filter(|(_, chain)| chain.head().is_some_and(|head| head.node == self.config.me));
-        own.map(|(range, _)| range).collect()
     }
 
     /// A request that cannot run as a transaction is sent again if it has only followed a diverted command. Otherwise its sender must
@@ -283,7 +276,8 @@ impl Router {
             let mut widened = widen(request, database);
             // A script that has travelled raw was not planned by its session.
             if !is_from_client_port && widened.visible_ranges.is_none() && may_escape(&widened.words) {
-                widened.visible_ranges = Some(Arc::new(self.own_ranges()));
+                widened.visible_ranges =
+                    self.dictionary().map(|known| Arc::new(known.ranges_of_primary(self.config.me)));
             }
             requests.push(widened);
             places.push(command.index);

@@ -43,7 +43,7 @@
 //! - A command that its head cannot run keeps its place while the coordinator runs it as a
 //!   transaction (`diversion`).
 //!
-//! The order across shards belongs to the connection's pipeline. `redirects` limits `MOVED` replies.
+//! The order across shards belongs to the connection's pipeline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,7 +51,6 @@ use std::time::Duration;
 
 use self::diversion::Diversions;
 use self::raw::{RawEffect, RawInput, RawState, Retried};
-use self::redirects::RecentRedirects;
 use self::refusals::ParkReason;
 use self::state::{CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Sent, SubmittedCommands};
 use crate::Machine;
@@ -72,7 +71,6 @@ mod order;
 mod outcomes;
 mod parking;
 pub mod raw;
-mod redirects;
 mod refusals;
 mod resending;
 mod state;
@@ -120,8 +118,8 @@ pub enum Input {
         session: u64,
         /// The client's commands, in the order in which it sent them. A command whose reply the session has lost has its id.
         requests: Vec<RangeRequest>,
-        /// Whether to forward commands that another node heads (client port), or to reply `MOVED` (cluster port).
-        passes_on: bool,
+        /// Whether a command may use keys of any slots, which those of the cluster port may not.
+        is_from_client_port: bool,
         /// Whether this node may serve reads from its replica although another node heads the range.
         reads_here: bool,
     },
@@ -251,10 +249,8 @@ pub struct Router {
     retries: BTreeSet<(Instant, RangeId)>,
     /// The paused queues, by the end of their pause, range and session.
     paused_queues: BTreeSet<(Instant, RangeId, u64)>,
-    /// For each node that was recently unreachable: when to retry it, and until when clients are not redirected to it.
+    /// For each node that was recently unreachable: when to retry it.
     links: BTreeMap<NodeId, LinkState>,
-    /// The recent `MOVED` replies of the cluster port.
-    redirects: RecentRedirects,
     /// The nodes that are busy transferring a large value. Commands that wait for them get more time.
     large_transfers: Arc<LargeTransfers>,
     /// While overdue commands wait behind the transfer of a large value: when their deadlines are checked next.
@@ -271,11 +267,10 @@ pub struct Router {
     outgoing: Vec<Outgoing>,
 }
 
-/// Whether a command is sent to its head, held for later (parked), or answered with `MOVED`.
+/// Whether a command is sent to its head, or held for later (parked).
 enum Action {
     Send(Destination),
     Park(ParkReason),
-    Moved(NodeId),
 }
 
 impl Machine for Router {
@@ -309,8 +304,8 @@ impl Router {
         match input {
             Input::Timer => self.on_timer(now, effects),
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
-            Input::Submit { ticket, session, requests, passes_on, reads_here } => {
-                self.on_submit(now, (ticket, session), requests, (passes_on, reads_here), None, effects);
+            Input::Submit { ticket, session, requests, is_from_client_port, reads_here } => {
+                self.on_submit(now, (ticket, session), requests, (is_from_client_port, reads_here), None, effects);
             }
             Input::Raw(input) => self.on_raw(now, input, effects),
             Input::Outcomes { ticket, from, outcomes } => self.on_outcomes(now, None, ticket, from, outcomes, effects),
@@ -353,7 +348,6 @@ impl Router {
             retries: BTreeSet::new(),
             paused_queues: BTreeSet::new(),
             links: BTreeMap::new(),
-            redirects: RecentRedirects::default(),
             large_transfers: Arc::default(),
             recheck_at: None,
             first_unchecked: 0,
@@ -369,7 +363,7 @@ impl Router {
         now: Instant,
         (ticket, session): (u64, u64),
         requests: Vec<RangeRequest>,
-        (passes_on, reads_here): (bool, bool),
+        (is_from_client_port, reads_here): (bool, bool),
         retried: Option<Retried>,
         effects: &mut Vec<Effect>,
     ) {
@@ -381,7 +375,6 @@ impl Router {
         let mut commands: Vec<_> =
             requests.into_iter().map(|request| Entry::new(RangeRequest { session, ..request })).collect();
         resending::choose_numbered(&mut commands);
-        let forwards = passes_on || commands.iter().any(|entry| entry.numbering.is_in_doubt());
         self.batches.insert(
             batch,
             SubmittedCommands {
@@ -389,8 +382,7 @@ impl Router {
                 session,
                 since: now,
                 is_withdrawn: false,
-                is_from_client_port: passes_on,
-                forwards,
+                is_from_client_port,
                 commands,
                 unanswered,
                 hold: None,
@@ -412,29 +404,19 @@ impl Router {
             {
                 continue;
             }
-            match self.decide(now, session, range, forwards) {
+            match self.decide(now, range) {
                 Action::Send(to) if is_next && self.send(command, to) => {}
                 Action::Send(_) => self.park_new(now, command, ParkReason::Order, effects),
                 Action::Park(reason) => self.park_new(now, command, reason, effects),
-                Action::Moved(node) => self.redirect(now, command, node, effects),
             }
         }
     }
 
-    /// Decides whether to send, hold or redirect a session's command for a range, assuming that no earlier command must go first.
-    fn decide(&mut self, now: Instant, session: u64, range: RangeId, forwards: bool) -> Action {
+    /// Decides whether to send or hold a command for a range, assuming that no earlier command must go first.
+    fn decide(&mut self, now: Instant, range: RangeId) -> Action {
         let Some(to) = self.route(range) else { return Action::Park(ParkReason::Moving) };
-        if let Destination::There(node, _) = to {
-            if !forwards && !self.is_pinned(range) && !self.redirects.should_forward(now, session, range) {
-                return if self.is_probably_down(now, node) {
-                    Action::Park(ParkReason::Unreachable)
-                } else {
-                    Action::Moved(node)
-                };
-            }
-            if self.links.get(&node).is_some_and(LinkState::is_blocked) {
-                return Action::Park(ParkReason::Unreachable);
-            }
+        if to.node().and_then(|node| self.links.get(&node)).is_some_and(LinkState::is_blocked) {
+            return Action::Park(ParkReason::Unreachable);
         }
         if self.range_state(range).not_before.is_some_and(|at| now < at) {
             return Action::Park(ParkReason::Moving);
@@ -462,12 +444,6 @@ impl Router {
         }
         let is_dead = dictionary.is_dead(head.node, head.incarnation);
         (!is_dead).then_some(Destination::There(head.node, head.incarnation))
-    }
-
-    /// Whether a range holds a whole (pinned) database or a key group. Such a range has no slots to redirect cluster clients to, so
-    /// its commands are forwarded even on the cluster port.
-    fn is_pinned(&self, range: RangeId) -> bool {
-        self.dictionary().is_some_and(|known| known.key_map_of(range).is_pinned())
     }
 
     fn range_state(&mut self, range: RangeId) -> &mut RangeState {

@@ -117,7 +117,6 @@ impl Router {
 
     pub(super) fn on_link_down(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
         self.back_off_node(now, peer);
-        self.delay_redirects(now, peer);
         self.abandon_link(now, peer, |_| true, effects);
         // Retry the held commands now: the range of a read that was just taken back for resending may already have another head.
         self.resume_all(now, effects);

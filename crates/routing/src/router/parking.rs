@@ -7,16 +7,12 @@ use super::refusals::{self, ParkReason};
 use super::state::{CommandId, LinkState};
 use super::{Action, Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
 use keyval_dictionary::Adoption;
-use keyval_messages::ownership::MemberState;
 use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
 /// The bounds of the exponential backoff for a range whose head refused a command, and for an unreachable node.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_millis(80);
-
-/// After a link breaks, the cluster port waits this long for a new dictionary before it redirects clients to that node.
-const REDIRECT_DELAY: Duration = Duration::from_millis(900);
 
 impl Router {
     /// Holds a new command until it can be sent, or refuses it if too many commands or bytes are held. The limit does not apply to
@@ -136,18 +132,6 @@ impl Router {
         link.blocked_until = Some(now + link.backoff);
     }
 
-    /// Whether a client that is redirected to this node would probably find it down.
-    pub(super) fn is_probably_down(&self, now: Instant, node: NodeId) -> bool {
-        let broken = self.links.get(&node).and_then(|link| link.no_redirects_until).is_some_and(|until| now < until);
-        let member = self.dictionary().and_then(|known| known.member(node));
-        broken || member.is_some_and(|member| member.standing == MemberState::Suspect)
-    }
-
-    pub(super) fn delay_redirects(&mut self, now: Instant, node: NodeId) {
-        let wait = REDIRECT_DELAY.min(self.config.park);
-        self.links.entry(node).or_default().no_redirects_until = Some(now + wait);
-    }
-
     pub(super) fn on_link_up(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
         let last_reported = self.links.remove(&peer).and_then(|link| link.last_reported);
         if last_reported.is_some() {
@@ -163,9 +147,6 @@ impl Router {
         let dictionary = &adoption.published.dictionary;
         if dictionary.version == version {
             return;
-        }
-        if let Some(known) = known {
-            self.redirects.record_departures(now, known, dictionary, (self.config.me, self.config.incarnation));
         }
         self.links.retain(|node, _| dictionary.roster.contains_key(node));
         self.abandon_lost(now, dictionary, effects);
@@ -204,7 +185,7 @@ impl Router {
         }
     }
 
-    /// Sends or redirects one session's held commands for a range in order, until one must keep waiting.
+    /// Sends one session's held commands for a range in order, until one must keep waiting.
     fn resume_queue(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
         if self.route(range).is_none() {
             return self.request_creation(now, range, effects);
@@ -215,13 +196,9 @@ impl Router {
             return;
         }
         while let Some(command) = self.first_parked(range, session) {
-            match self.decide(now, session, range, self.batches[&command.batch].forwards) {
+            match self.decide(now, range) {
                 Action::Send(to) if self.send(command, to) => self.unpark(command),
                 Action::Send(_) | Action::Park(_) => return,
-                Action::Moved(node) => {
-                    self.unpark(command);
-                    self.redirect(now, command, node, effects);
-                }
             }
         }
     }
@@ -246,12 +223,7 @@ impl Router {
     fn expire_link_backoffs(&mut self, now: Instant) -> bool {
         let mut opened = false;
         for link in self.links.values_mut() {
-            for end in [&mut link.blocked_until, &mut link.no_redirects_until] {
-                if end.is_some_and(|at| at <= now) {
-                    *end = None;
-                    opened = true;
-                }
-            }
+            opened |= link.blocked_until.take_if(|at| *at <= now).is_some();
         }
         opened
     }

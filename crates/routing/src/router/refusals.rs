@@ -3,12 +3,11 @@
 //! Many clients retry on `TRYAGAIN` and `CLUSTERDOWN`, so these are sent only if nothing of the command was applied. No client knows
 //! `UNCERTAIN`, so none retries on it.
 
-use super::{CommandId, Destination, Effect, Router};
+use super::{CommandId, Destination, Router};
 use keyval_dictionary::Dictionary;
-use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Instant, NodeId, RangeId, Slot};
+use keyval_types::{NodeId, RangeId};
 
 /// Why the router holds (parks) a command instead of sending it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,12 +72,6 @@ impl Router {
         let range = self.request(command).range();
         let write = self.request(command).write;
         let reason = self.entry(command).park_reason;
-        if !self.batches[&command.batch].forwards
-            && !self.is_pinned(range)
-            && let Some(Destination::There(node, _)) = self.route(range)
-        {
-            return self.moved(node, command);
-        }
         let Some(adoption) = &self.adoption else {
             return Reply::error("CLUSTERDOWN this node has no dictionary yet; nothing was applied");
         };
@@ -107,20 +100,6 @@ impl Router {
         Reply::error(format!("TRYAGAIN {slots} {cause}; nothing was applied"))
     }
 
-    /// Replies `MOVED` to a client of the cluster port.
-    pub(super) fn redirect(&mut self, now: Instant, command: CommandId, node: NodeId, effects: &mut Vec<Effect>) {
-        let reply = self.moved(node, command);
-        self.redirects.record_redirect(now, self.batches[&command.batch].session);
-        self.answer(command, reply, effects);
-    }
-
-    /// The `MOVED` error that points to `node`, the head of the command's range. It always has an explicit address.
-    fn moved(&self, node: NodeId, command: CommandId) -> Reply {
-        let dictionary = self.dictionary().expect("the range has a head");
-        let head = dictionary.member(node).expect("a live head is on the roster");
-        errors::moved(slot_of(self.request(command), dictionary), &head.node.addresses.cluster)
-    }
-
     /// The receiver of a message, for error messages.
     pub(super) fn name_of(&self, to: Destination) -> String {
         to.node().map_or_else(|| "this node's store".to_owned(), |node| self.name(node))
@@ -131,15 +110,6 @@ impl Router {
         let member = self.dictionary().and_then(|known| known.member(node));
         member.map_or_else(|| format!("node {node}"), |member| member.node.name.clone())
     }
-}
-
-/// The slot to name in a `MOVED` reply: that of the request's first key, or else any slot of its range, which leads to the same head.
-fn slot_of(request: &RangeRequest, dictionary: &Dictionary) -> Slot {
-    let ranges = dictionary.sharded_ranges().max(1);
-    let args = arg_list(&request.words);
-    let first_key = Call::new(Args(&args)).and_then(Call::first_key);
-    let mut slots = first_key.into_iter().chain(args.iter().skip(1).copied()).map(Slot::of_key);
-    slots.find(|slot| slot.range(ranges) == request.range()).unwrap_or_else(|| request.range().slots(ranges).0)
 }
 
 /// Describes the keys of a range, for error messages.

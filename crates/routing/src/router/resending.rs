@@ -153,12 +153,10 @@ impl Router {
         *numbering.id.insert(id)
     }
 
-    /// Holds a numbered command whose outcome is unknown, to send it again. Its batch is forwarded from now on, also on the cluster
-    /// port: a redirected client could run the command twice, or a later one ahead of it.
+    /// Holds a numbered command whose outcome is unknown, to send it again.
     pub(super) fn park_in_doubt(&mut self, now: Instant, command: CommandId, loss: Reply, effects: &mut Vec<Effect>) {
         let is_prepare = is_prepare(self.request(command));
         let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
-        batch.forwards = true;
         let is_first_loss = batch.commands[command.index as usize].numbering.loss.replace(loss.clone()).is_none();
         if is_first_loss && is_prepare {
             self.lost_prepares.push(LostPrepare { ticket: batch.ticket, loss });

@@ -51,8 +51,6 @@ pub(super) struct SubmittedCommands {
     /// The session no longer wants the commands run.
     pub is_withdrawn: bool,
     pub is_from_client_port: bool,
-    /// Whether commands for another node's ranges are forwarded, rather than answered with `MOVED`.
-    pub forwards: bool,
     pub commands: Vec<Entry>,
     pub unanswered: u32,
     /// From the first number that the router gives to a command of the batch: the hold on the low-water mark.
@@ -219,8 +217,6 @@ pub(super) struct LinkState {
     /// Nothing is sent to the node before this instant.
     pub blocked_until: Option<Instant>,
     pub backoff: Duration,
-    /// The link broke recently, so clients are not redirected to the node before this instant.
-    pub no_redirects_until: Option<Instant>,
     /// When the node was last reported to the failure detector (`heartbeat`) as unreachable.
     pub last_reported: Option<Instant>,
 }
@@ -231,6 +227,6 @@ impl LinkState {
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        self.blocked_until.into_iter().chain(self.no_redirects_until).min()
+        self.blocked_until
     }
 }

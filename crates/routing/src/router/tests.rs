@@ -127,13 +127,13 @@ impl Case {
         self.submit_at(session, requests, true)
     }
 
-    fn submit_at(&mut self, session: u64, requests: &[RangeRequest], passes_on: bool) -> Vec<Effect> {
+    fn submit_at(&mut self, session: u64, requests: &[RangeRequest], is_from_client_port: bool) -> Vec<Effect> {
         self.ticket += 1;
         self.step(Input::Submit {
             ticket: self.ticket,
             session,
             requests: requests.to_vec(),
-            passes_on,
+            is_from_client_port,
             reads_here: true,
         })
     }
@@ -236,13 +236,12 @@ fn commands_for_this_node_leave_as_one_batch_and_are_answered_by_index() {
 }
 
 #[test]
-fn the_client_port_forwards_and_the_cluster_port_redirects() {
+fn the_commands_of_every_port_are_forwarded() {
     let mut case = Case::new(Some(TWO));
     let effects = case.submit(1, &[request("foo", true), request("bar", false)]);
     assert_eq!(sent(&effects), [(Some(TWO), 1, 2)]);
     let effects = case.submit_at(2, &[request("foo", true)], false);
-    assert_eq!(first_reply(&effects), "MOVED 12182 10.0.0.2:7234");
-    assert_eq!(sent(&effects), []);
+    assert_eq!(sent(&effects), [(Some(TWO), 2, 1)]);
 }
 
 #[test]
@@ -395,43 +394,6 @@ fn an_unnumbered_write_to_a_suspected_head_is_uncertain_as_soon_as_the_head_is_r
         assert_eq!(error_codes(&effects), expected);
         assert_eq!(sent(&effects), [], "a write is never sent twice");
     }
-}
-
-#[test]
-fn a_client_redirected_for_one_range_is_forwarded_for_other_moved_ranges() {
-    let mut case = Case::new(Some(ME));
-    case.step(adopt(dictionary(2, Some(TWO))));
-    case.now = ms(1_200);
-    assert_eq!(first_reply(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
-    assert_eq!(sent(&case.submit_at(1, &[request("bar", true)], false)), [(Some(TWO), 1, 1)]);
-    assert_eq!(first_reply(&case.submit_at(2, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
-    case.now = ms(2_000);
-    assert_eq!(first_reply(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
-}
-
-#[test]
-fn no_client_is_redirected_to_a_head_that_may_not_know_of_its_range_yet() {
-    for old_head in [ME, THREE] {
-        let mut case = Case::new(Some(old_head));
-        case.step(adopt(dictionary(2, Some(TWO))));
-        case.now = ms(1_199);
-        assert_eq!(sent(&case.submit_at(1, &[request("foo", true)], false)), [(Some(TWO), 1, 1)]);
-        case.now = ms(1_200);
-        assert_eq!(first_reply(&case.submit_at(2, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
-    }
-}
-
-#[test]
-fn the_cluster_port_does_not_redirect_to_a_node_whose_link_just_broke() {
-    let mut case = Case::new(Some(TWO));
-    case.step(Input::LinkDown(TWO));
-    assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
-    assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), [(Some(THREE), 1, 1)]);
-    // If no new dictionary arrives in time, the client is redirected to the listed head after all.
-    let mut case = Case::new(Some(THREE));
-    case.step(Input::LinkDown(THREE));
-    assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
-    assert_eq!(first_reply(&case.until(ms(1_900))), "MOVED 12182 10.0.0.3:7234");
 }
 
 // Tests that a session's commands keep their order.

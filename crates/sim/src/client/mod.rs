@@ -430,7 +430,7 @@ fn is_out_of_memory(outcome: &RequestOutcome) -> bool {
 /// Whether an error guarantees that the command was not applied. Any other error leaves the outcome unknown, unless the command itself
 /// raised it, as with `WRONGTYPE`.
 pub(crate) fn is_refusal(error: &str) -> bool {
-    ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "OOM"].iter().any(|word| error.starts_with(word))
+    ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "OOM"].iter().any(|word| error.starts_with(word))
         || error.contains("feature level")
 }
 

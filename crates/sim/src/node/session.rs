@@ -218,7 +218,7 @@ impl Session {
         let routing = Routing {
             layout: node.layout,
             dictionary: node.dictionary.as_deref(),
-            redirects_from: (!self.client.forwards).then_some(node.view.me.node),
+            is_from_client_port: self.client.forwards,
         };
         let (batch, protocol) = (&mut self.pipeline.batch, self.client.protocol);
         match self.transaction.step(spec, arguments, &routing) {
@@ -281,6 +281,10 @@ impl Host for Observer<'_> {
     }
 
     fn allows_transactions(&self) -> bool {
+        true
+    }
+
+    fn answers_for(&self, _: RangeId, _: bool, _: &Dictionary) -> bool {
         true
     }
 

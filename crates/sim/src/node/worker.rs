@@ -228,7 +228,8 @@ impl Node {
     fn send_releases(&mut self, id: u64, session: &mut Session) {
         for requests in batches_of(session.take_releases()) {
             let ticket = RELEASE_TICKET | self.next_ticket();
-            let input = router::Input::Submit { ticket, session: !id, requests, passes_on: true, reads_here: false };
+            let input =
+                router::Input::Submit { ticket, session: !id, requests, is_from_client_port: true, reads_here: false };
             self.post(NodeInput::Router(input));
         }
     }
@@ -252,12 +253,12 @@ impl Node {
             }
             PipelineStep::Submit(requests) => {
                 self.routes.routed += 1;
-                let (passes_on, reads_here) = (session.client.forwards, session.client.replica_reads);
+                let (is_from_client_port, reads_here) = (session.client.forwards, session.client.replica_reads);
                 self.post(NodeInput::Router(router::Input::Submit {
                     ticket: id,
                     session: id,
                     requests,
-                    passes_on,
+                    is_from_client_port,
                     reads_here,
                 }));
             }

@@ -31,7 +31,7 @@ const SPANNING_KEYS: [&str; 2] = ["{b}queue", "{d}queue"];
 const GROUPABLE_KEYS: [&str; 2] = ["queue:a", "queue:b"];
 
 /// The errors of a pop that has taken nothing.
-const NOT_APPLIED: [&str; 3] = ["TRYAGAIN", "CLUSTERDOWN", "MOVED"];
+const NOT_APPLIED: [&str; 2] = ["TRYAGAIN", "CLUSTERDOWN"];
 
 const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
 const THINK: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(400));
@@ -284,7 +284,7 @@ impl World {
         }
         for effect in effects {
             match effect {
-                Effect::Send { request, .. } => {
+                Effect::Send(request) => {
                     let name =
                         self.submit(host, Payload::InSession(request), Requester::Consumer(index), SESSION_TIMEOUT);
                     self.pop(index).request = Some(name);

@@ -189,7 +189,7 @@ impl World {
     fn on_requests(&mut self, host: Host, process: u64, ticket: u64, requests: Vec<RangeRequest>, reads_here: bool) {
         self.requests.get_mut(&ticket).expect("the request is pending").commands[0].parts = vec![None; requests.len()];
         let session = requests[0].session;
-        let input = router::Input::Submit { ticket, session, requests, passes_on: true, reads_here };
+        let input = router::Input::Submit { ticket, session, requests, is_from_client_port: true, reads_here };
         self.deliver_to(host, process, NodeInput::Router(input));
     }
 
@@ -366,9 +366,6 @@ impl World {
             Some(HistoryEntry::CollectionCall(call)) => self.checkers.observe(now.0, &Fact::CollectionCall(call)),
             None => {}
         }
-        if let Some(host) = self.moved(outcome) {
-            client.at = host;
-        }
         let again = client.should_retry(&mut self.random);
         if again || *outcome == RequestOutcome::Lost {
             client.at = Host(self.random.gen_range(0..self.places.len()));
@@ -380,13 +377,6 @@ impl World {
         let pause = client.next_pause(&mut self.random);
         self.clients[index] = client;
         self.wake_client(index, pause);
-    }
-
-    /// The host to which a `MOVED` reply redirects.
-    fn moved(&self, outcome: &RequestOutcome) -> Option<Host> {
-        let RequestOutcome::Reply(Reply::Error(error)) = outcome else { return None };
-        let (_, address) = error.strip_prefix("MOVED ")?.split_once(' ')?;
-        self.host(address.split_once(':')?.0)
     }
 
     fn client_latency(&mut self) -> Duration {

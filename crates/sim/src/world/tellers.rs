@@ -220,7 +220,7 @@ impl World {
         let routing = Routing {
             layout: known.map_or(assumed, |published| Layout::of(&published.dictionary, self.database)),
             dictionary: known.map(|published| &*published.dictionary),
-            redirects_from: None,
+            is_from_client_port: true,
         };
         match teller.transaction.step(spec, arguments, &routing) {
             Step::Reply(reply) => self.teller_receives(index, &reply),

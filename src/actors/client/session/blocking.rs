@@ -201,11 +201,10 @@ impl Blocking {
         let router = self.earlier_router.as_ref().unwrap_or(&core.router);
         // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `Leave` of its previous command.
         match effect {
-            Effect::Send { request, may_redirect } => {
-                let forwards = core.connection.forwards() || !may_redirect;
-                deliver(router, SubmitBlocking { request, forwards, reply_to: Some((core.client.clone(), id)) });
+            Effect::Send(request) => {
+                deliver(router, SubmitBlocking { request, reply_to: Some((core.client.clone(), id)) })
             }
-            Effect::Notify(request) => deliver(router, SubmitBlocking { request, forwards: true, reply_to: None }),
+            Effect::Notify(request) => deliver(router, SubmitBlocking { request, reply_to: None }),
             Effect::Withdraw => deliver(router, router::Input::Withdraw(core.client.id)),
             Effect::Finish(reply) => {
                 self.earlier_router = None;

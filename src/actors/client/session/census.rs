@@ -14,7 +14,7 @@ use keyval_dispatch::{Runs, Spec};
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::node::figures::GetFigures;
 use keyval_messages::request::RangeRequest;
-use keyval_types::NodeId;
+use keyval_types::RangeId;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::Core;
@@ -33,8 +33,8 @@ const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// What the `INFO` commands of a command or transaction need from other nodes.
 #[derive(Default)]
 pub(super) struct Needs {
-    /// Present for key counts: the node whose ranges are counted, or None for the whole mesh.
-    key_counts: Option<Option<NodeId>>,
+    /// Present for key counts: the ranges that are counted, or None for the whole mesh.
+    key_counts: Option<Option<Vec<RangeId>>>,
     figures: Option<GetFigures>,
 }
 
@@ -56,8 +56,9 @@ impl Needs {
     fn add(&mut self, Core { node, connection, .. }: &Core, spec: &Spec, arguments: &[Bytes]) {
         let Some(published) = connection.published.as_ref().filter(|_| spec.name == "info") else { return };
         if reports_keyspace(spec, arguments) {
-            let head = node.head_in_info(&published.dictionary, connection.endpoint, &connection.state, arguments);
-            self.key_counts = Some(head.filter(|_| self.key_counts.is_none_or(|earlier| earlier == head)));
+            let ranges = node.ranges_in_info(published, connection.endpoint, &connection.state, arguments);
+            self.key_counts =
+                Some(if self.key_counts.as_ref().is_none_or(|earlier| *earlier == ranges) { ranges } else { None });
         }
         let request = node.info_request(connection.endpoint, &connection.state, arguments);
         if request.needs_peers && !mesh_figures::is_fresh(node, request.needs_commands) {
@@ -73,10 +74,14 @@ pub(super) fn take(core: &mut Core, needs: Needs, arguments: CommandArgsVec, con
         return;
     };
     let node = core.node.clone();
-    let census = needs.key_counts.map(|head| {
+    let census = needs.key_counts.map(|ranges| {
         let is_lease_expired = commander_lease_expired(&node.health.leases.get(), node.now().instant);
-        let requests =
-            keyspace_census::requests(published, head, is_lease_expired, Runs::of(Some(&published.dictionary)));
+        let requests = keyspace_census::requests(
+            published,
+            ranges.as_deref(),
+            is_lease_expired,
+            Runs::of(Some(&published.dictionary)),
+        );
         census(node.clone(), core.router.clone(), core.client.id, published.dictionary.clone(), requests)
     });
     let gathered = async move {

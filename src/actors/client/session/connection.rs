@@ -1,8 +1,8 @@
 //! The state of a connection that commands depend on, with its snapshot of the mesh.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use keyval_acl::User;
 use keyval_dictionary::Dictionary;
 use keyval_dictionary::Published;
@@ -11,16 +11,15 @@ use keyval_dispatch::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Args, Call};
-use keyval_messages::client::Reply;
 use keyval_pipeline::{Ordering, Shards, planning_dictionary};
 use keyval_resp::{Limits, Protocol};
 use keyval_store::direct::ClientOptions;
-use keyval_types::{Database, NodeId, RangeId};
+use keyval_types::{Database, NodeId, RangeId, Version};
 
 use super::coverage::Coverage;
 use crate::actors::state::clients::{Client, Endpoint};
 use crate::actors::state::node::Node;
-use crate::actors::state::view::view_for;
+use crate::actors::state::view::{primary_of, view_for};
 
 /// The state of a connection that commands depend on.
 #[derive(Clone)]
@@ -38,10 +37,8 @@ pub struct Connection {
     planned_by: Option<Arc<Dictionary>>,
     /// Not kept on the client port.
     coverage: Coverage,
-    /// Whether a command of this batch covers the keys of other nodes, although it came to the cluster port.
-    pub(super) covers_others: bool,
-    /// Whether the last command on all keys covers the whole mesh. It still does if it is planned again.
-    reaches_mesh: bool,
+    /// The result of [`Connection::primary`] for the last dictionary version.
+    primary: Cell<Option<(Version, NodeId)>>,
     /// One more than the highest range id that this connection's commands have needed for a pinned database, that is, a database that
     /// lives in one range. It lets `FLUSHALL` cover ranges that are still being created, and so are not in the dictionary yet.
     ranges_in_use: u16,
@@ -62,8 +59,7 @@ impl Connection {
             published: None,
             planned_by: None,
             coverage: Coverage::default(),
-            covers_others: false,
-            reaches_mesh: false,
+            primary: Cell::new(None),
             ranges_in_use: 0,
             command: "",
         }
@@ -121,28 +117,27 @@ impl Connection {
         self.endpoint.kind()
     }
 
-    /// Whether commands for other nodes are forwarded, rather than answered with `MOVED`.
+    /// Whether the connection takes any keys, and answers none with `MOVED`.
     pub fn forwards(&self) -> bool {
         self.endpoint == Endpoint::Client
     }
 
-    /// Whether commands for other nodes are passed on to them. An endpoint that is shown as a replica
-    /// answers for its primary, like a replica in Valkey: commands on all keys, and reads after
-    /// `READONLY`.
-    pub(super) fn passes_on(&mut self, node: &Node, writes: impl FnOnce() -> bool) -> bool {
-        if self.forwards() || self.covers_others {
-            return true;
-        }
-        if !self.state.readonly || writes() {
-            return false;
-        }
-        self.refresh(node);
-        self.update_heads(node);
-        self.coverage.passes_reads_on
+    /// The node for whose slots the cluster port or replica port answers.
+    #[inline]
+    pub(super) fn primary(&self, node: &Node, dictionary: &Dictionary) -> NodeId {
+        let known = self.primary.get().filter(|(version, _)| *version == dictionary.version);
+        let primary = known.map_or_else(|| primary_of(dictionary, node.me.id, self.endpoint), |(_, primary)| primary);
+        self.primary.set(Some((dictionary.version, primary)));
+        primary
     }
 
-    /// Whether a replica other than the head may serve this client's reads. A cluster client must opt in with `READONLY`, because it
-    /// learns of a new head only from `MOVED`.
+    /// Whether the port takes such a command for its own slots. A replica takes only reads after `READONLY`.
+    #[inline]
+    pub(super) fn has_role_for(&self, writes: bool) -> bool {
+        self.endpoint != Endpoint::Replica || self.state.readonly && !writes
+    }
+
+    /// Whether a replica other than the head may serve this client's reads. A cluster client must opt in with `READONLY`.
     pub fn accepts_replica_reads(&self) -> bool {
         // A client with `CLIENT TRACKING` reads from the head. A write that began before the key was tracked sends no invalidation,
         // and another replica may not have that write yet.
@@ -151,12 +146,6 @@ impl Connection {
 
     pub(super) fn view(&self, node: &Node, spec: &Spec) -> View {
         view_for(node, spec, self.state.id, self.endpoint, self.published.as_ref())
-    }
-
-    /// This node's id on the cluster port, where commands for the keys of other nodes are
-    /// redirected. `None` on the client port.
-    pub(super) fn only_head(&self, node: &Node) -> Option<NodeId> {
-        (!self.forwards()).then_some(node.me.id)
     }
 
     pub(super) fn layout(&self, node: &Node) -> Layout {
@@ -174,31 +163,25 @@ impl Connection {
         Planner::new(self.layout(node), self.dictionary())
     }
 
-    /// The ranges that a command may cover, as of the last [`Connection::update_heads`].
+    /// The ranges that a command may cover, as of the last [`Connection::update_coverage`].
     pub(super) fn reach(&self) -> Reach<'_> {
-        if self.forwards() { Reach::Mesh } else { Reach::Node(&self.coverage.ranges) }
+        if self.forwards() { Reach::Mesh } else { self.coverage.reach() }
     }
 
-    /// Like [`Connection::reach`], for the last command on all keys.
+    /// Like [`Connection::reach`], for a command on all keys.
     pub(super) fn reach_of_all_keys(&self) -> Reach<'_> {
-        if self.reaches_mesh { Reach::Mesh } else { self.reach() }
+        if self.coverage.has_all_ranges { Reach::Mesh } else { self.reach() }
     }
 
-    /// Prepares the cluster port for planning a command on all keys.
-    pub(super) fn prepare_for_all_keys(&mut self, node: &Node, spec: &Spec, arguments: &[Bytes]) -> Result<(), Reply> {
-        self.update_heads(node);
-        if self.coverage.would_strand_scan(&self.state, spec, arguments) {
-            // After this error the client reads the slot map and begins again.
-            return Err(Reply::error("CLUSTERDOWN this node's slots have moved; begin the scan at their new primary"));
-        }
-        self.reaches_mesh = self.coverage.includes_mesh(&self.state, spec, arguments);
-        self.covers_others |= self.reaches_mesh || self.endpoint == Endpoint::Replica;
-        Ok(())
+    /// The ranges for which the cluster port or replica port answers now.
+    pub(super) fn own_ranges(&mut self, node: &Node) -> Arc<Vec<RangeId>> {
+        self.update_coverage(node);
+        self.coverage.ranges.clone()
     }
 
-    /// The ranges whose keys a script sees in `SCAN` and its like. None for all.
-    pub(super) fn ranges_of_scripts(&self) -> Option<Arc<Vec<RangeId>>> {
-        (!self.forwards() && !self.coverage.has_all_slots_for(&self.state)).then(|| self.coverage.ranges.clone())
+    /// The ranges whose keys a script of those ports sees in `SCAN` and its like. None for all.
+    pub(super) fn ranges_of_scripts(&mut self, node: &Node) -> Option<Arc<Vec<RangeId>>> {
+        Some(self.own_ranges(node)).filter(|_| !self.coverage.has_all_ranges)
     }
 
     /// Records that this connection uses the ranges in `map`, so that its `FLUSHALL` covers them even while they are being created.
@@ -214,11 +197,11 @@ impl Connection {
         self.state.database
     }
 
-    /// Updates who heads the slots, if the dictionary has changed.
-    pub(super) fn update_heads(&mut self, node: &Node) {
+    /// Updates the slots of the port, if the dictionary has changed.
+    pub(super) fn update_coverage(&mut self, node: &Node) {
         let Some(published) = &self.published else { return };
         if self.coverage.version != published.dictionary.version {
-            self.coverage = Coverage::of(published, node.me.id, self.endpoint);
+            self.coverage = Coverage::of(&published.dictionary, self.primary(node, &published.dictionary));
         }
     }
 
@@ -244,7 +227,8 @@ impl Connection {
         locator: Locator<'_>,
         dictionary: &Dictionary,
     ) -> bool {
-        if !self.is_confined(node, call.args, locator) {
+        // The router knows only the slots of the cluster port.
+        if self.endpoint == Endpoint::Replica || !self.is_confined(node, call.args, locator) {
             return false;
         }
         let scripts = &dictionary.scripts;

@@ -4,7 +4,7 @@ use actix::AsyncContext;
 use bytes::Bytes;
 use keyval_dispatch::connection::{self as connection_commands, Need};
 use keyval_dispatch::server::runs_alone;
-use keyval_dispatch::{Spec, Work, acl, admit, is_search, sentinel};
+use keyval_dispatch::{Flags, Spec, Work, acl, admit, is_search, sentinel};
 use keyval_engine::commands::scripting::time_reply;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp as resp;
@@ -20,6 +20,7 @@ use super::login;
 use super::login::Login;
 use super::notable;
 use super::pubsub;
+use super::redirects;
 use super::reply_cache::is_cached;
 use super::scripting;
 use super::search;
@@ -32,8 +33,9 @@ use std::cell::RefCell;
 
 impl Session {
     /// Answers a command, or adds its requests to the batch.
-    pub(super) fn dispatch(&mut self, arguments: CommandArgsVec, context: &mut Context) {
+    pub(super) fn dispatch(&mut self, mut arguments: CommandArgsVec, context: &mut Context) {
         self.follow_users(context);
+        redirects::adapt_script(&self.core, &mut arguments);
         match admit(&self.core.connection.state, &arguments) {
             Ok(spec) => {
                 self.begin_command(spec, &arguments);
@@ -48,6 +50,13 @@ impl Session {
         self.core.connection.command = spec.name;
         self.core.connection.follow_handshake(spec, &arguments[0]);
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
+        let is_misplaced = || self.transaction.is_open() && spec.flags.has(Flags::NO_MULTI);
+        if !self.core.connection.forwards()
+            && !is_misplaced()
+            && let Some(refusal) = redirects::refusal(&self.core, spec, &arguments)
+        {
+            return self.refuse(&arguments, refusal);
+        }
         let Some(arguments) = self.ask_for_other_clients(spec, arguments, context) else { return };
         if let Some(needs) = census::Needs::of(&self.core, &self.transaction, spec, &arguments) {
             return census::take(&mut self.core, needs, arguments, context);
@@ -225,7 +234,7 @@ fn on_cached(
         return;
     }
     let Core { connection, node, .. } = core;
-    let key = (spec.name, connection.endpoint, connection.state.readonly, protocol);
+    let key = (spec.name, connection.endpoint, protocol);
     let published = connection.published.clone();
     let bytes = reply_cache.borrow_mut().reply(key, published.as_ref(), || {
         let view = connection.view(node, spec);

@@ -96,7 +96,12 @@ impl Session {
         while let Some((spec, arguments)) = tail.remainder.next_command() {
             let reply = match spec.work {
                 Work::Scripting(handler) => {
-                    let reply = scripting::run_queued(self.core.node.clone(), handler, arguments);
+                    let reply = scripting::run_queued(
+                        self.core.node.clone(),
+                        self.core.connection.endpoint,
+                        handler,
+                        arguments,
+                    );
                     return Some(Box::pin(async move { Some(reply.await) }));
                 }
                 Work::PubSub(Command::Subscribe(topic)) => {

@@ -40,6 +40,13 @@ impl Host for SessionHost<'_> {
         !self.has_watches && self.login.is_unrestricted()
     }
 
+    #[inline]
+    fn answers_for(&self, range: RangeId, writes: bool, dictionary: &Dictionary) -> bool {
+        let is_pinned = usize::from(range.0) >= dictionary.sharded_ranges();
+        self.connection.has_role_for(writes)
+            && (is_pinned || dictionary.primary_of(range) == Some(self.connection.primary(self.node, dictionary)))
+    }
+
     fn knows_script(&self, call: Call<'_>, locator: Locator<'_>, dictionary: &Dictionary) -> bool {
         self.connection.knows_script(self.node, call, locator, dictionary)
     }

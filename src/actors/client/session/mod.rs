@@ -38,6 +38,7 @@ mod other_clients;
 mod output;
 mod planning;
 mod pubsub;
+mod redirects;
 mod reply_cache;
 mod scripting;
 mod search;

@@ -16,7 +16,6 @@ use super::Session;
 use super::actor::{Context, Handles};
 use super::multi_key;
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::state::clients::Endpoint;
 
 /// It is time to plan a stale command again. This is a message, not a callback, so that the session resumes reading afterwards.
 #[derive(Debug, Message)]
@@ -28,9 +27,11 @@ fn is_on_all_keys(spec: &Spec) -> bool {
     matches!(spec.work, Work::Data(Route::Every(_) | Route::Scan, _) | Work::Walk(_))
 }
 
-/// Whether the ranges of a command on the cluster port depend on what this node heads.
-fn depends_on_heads(spec: &Spec) -> bool {
-    is_on_all_keys(spec) || spec.flags.has(Flags::NO_MANDATORY_KEYS) || matches!(spec.work, Work::Head(Route::Every(_)))
+/// Whether the ranges of a command on the cluster port depend on its slots.
+fn depends_on_slots(spec: &Spec) -> bool {
+    is_on_all_keys(spec)
+        || spec.flags.has(Flags::NO_MANDATORY_KEYS)
+        || matches!(spec.work, Work::Head(Route::Every(_)) | Work::Data(Route::Slot, _))
 }
 
 impl Core {
@@ -39,7 +40,6 @@ impl Core {
     pub(super) fn refresh_for_batch(&mut self) {
         self.connection.refresh(&self.node);
         self.connection.plan_by(self.worker.store().dictionary());
-        self.connection.covers_others &= !self.pipeline.is_done();
     }
 
     fn add_planned(&mut self, spec: &'static Spec, arguments: CommandArgsVec) -> Result<(), Reply> {
@@ -95,18 +95,11 @@ impl Session {
         if multi_key::is_for_series(&self.core, spec, &arguments) {
             return multi_key::add_to_series(&mut self.core, spec, arguments, layout);
         }
-        if self.core.connection.port() == PortKind::Cluster && depends_on_heads(spec) {
+        if self.core.connection.port() == PortKind::Cluster && depends_on_slots(spec) {
             if self.core.connection.published.is_none() {
                 return self.core.reply(errors::joining());
             }
-            if is_on_all_keys(spec) && spec.writes() && self.core.connection.endpoint == Endpoint::Replica {
-                return self.core.reply(Reply::error("READONLY You can't write against a read only replica."));
-            }
-            if !is_on_all_keys(spec) {
-                self.core.connection.update_heads(&self.core.node);
-            } else if let Err(reply) = self.core.connection.prepare_for_all_keys(&self.core.node, spec, &arguments) {
-                return self.core.reply(reply);
-            }
+            self.core.connection.update_coverage(&self.core.node);
         }
         if let Err(reply) = self.core.add_planned(spec, arguments) {
             self.core.reply(reply);
@@ -118,7 +111,7 @@ impl Handles<Replan> for Session {
     fn handle(&mut self, _: Replan, _context: &mut Context) {
         self.core.refresh_for_batch();
         if self.core.connection.port() == PortKind::Cluster {
-            self.core.connection.update_heads(&self.core.node);
+            self.core.connection.update_coverage(&self.core.node);
         }
         let planner = self.core.connection.planner(&self.core.node);
         let reach = self.core.connection.reach_of_all_keys();

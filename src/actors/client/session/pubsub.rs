@@ -25,10 +25,12 @@ use super::Core;
 use super::actor::{Context, Handles};
 use super::input::Input;
 use super::login::Login;
+use super::redirects;
 use super::scripting::{Resume, Suspension};
 use super::tracking::PendingReads;
 use super::{MAX_UNREAD_BYTES, Session};
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::clients::Endpoint;
 use crate::actors::state::pubsub::{confirmation, flushed};
 use crate::actors::state::pushes::Pushed;
 
@@ -189,11 +191,12 @@ impl Listening {
     pub(super) fn register(&mut self, core: &mut Core) {
         if !std::mem::replace(&mut self.is_registered, true) {
             core.node.pubsub.add_client(&core.client);
-            let gets_all_events = core.connection.forwards()
-                || core.node.settings.cluster.all_keyspace_events
-                || keyval_dispatch::libraries::subscribes_on_one_node(&core.connection.state);
-            if !gets_all_events {
-                core.node.pubsub.with(|broker, _| broker.limit_to_own_slots(core.client.id));
+            if core.connection.endpoint == Endpoint::Replica {
+                core.node.pubsub.with(|broker, _| broker.add_replica_client(core.client.id));
+            }
+            if !core.connection.forwards() && !core.node.settings.cluster.all_keyspace_events {
+                let ranges = core.connection.own_ranges(&core.node);
+                core.node.pubsub.with(|broker, _| broker.limit_to_own_slots(core.client.id, ranges));
             }
         }
     }
@@ -252,12 +255,19 @@ impl Listening {
     }
 }
 
-/// Answers a `PUBSUB` query; `None` for any other command. The cluster port reports only this node, because cluster clients add
-/// up the replies of all nodes.
+/// The subscribers that a port counts. Cluster clients add up the replies of all endpoints.
+fn scope(core: &Core) -> Scope {
+    match core.connection.endpoint {
+        Endpoint::Client => Scope::Mesh,
+        Endpoint::Cluster => Scope::Primary,
+        Endpoint::Replica => Scope::Replica,
+    }
+}
+
+/// Answers a `PUBSUB` query; `None` for any other command.
 pub(super) fn query(core: &Core, spec: &Spec, arguments: &[Bytes]) -> Option<Reply> {
     let Work::PubSub(Command::Query(query)) = spec.work else { return None };
-    let scope = if core.connection.forwards() { Scope::Mesh } else { Scope::Node };
-    let mut reply = core.node.pubsub.with(|broker, _| query(broker, scope, arguments));
+    let mut reply = core.node.pubsub.with(|broker, _| query(broker, scope(core), arguments));
     if let Some(user) = &core.connection.restricted_user {
         visibility::filter_channels(user, spec.name, &mut reply);
     }
@@ -275,13 +285,22 @@ fn is_subscription_next(core: &Core, login: &Login, input: &Input) -> bool {
     }
     let arguments: CommandArgsVec = next.into_iter().map(Bytes::copy_from_slice).collect();
     let is_change = |spec: &Spec| matches!(spec.work, Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_)));
-    admit(state, &arguments).is_ok_and(is_change) && login.allows_channels(&arguments, state.database)
+    let is_taken = |spec: &Spec| core.connection.forwards() || redirects::refusal(core, spec, &arguments).is_none();
+    admit(state, &arguments).is_ok_and(|spec| is_change(spec) && is_taken(spec))
+        && login.allows_channels(&arguments, state.database)
 }
 
 fn publish(core: &mut Core, is_sharded: bool, arguments: CommandArgsVec, context: &mut Context) -> Result<(), Reply> {
     if core.has_caught_up || core.node.pubsub.is_ready(core.node.now().instant) {
         let publication = Publication { is_sharded, channel: arguments[1].clone(), message: arguments[2].clone() };
-        let receivers = core.node.pubsub.with(|broker, effects| broker.publish(publication, effects));
+        let receivers = core.node.pubsub.with(|broker, effects| {
+            let in_mesh = broker.publish(publication, effects);
+            if core.connection.forwards() {
+                in_mesh
+            } else {
+                broker.receivers_in(scope(core), is_sharded, &arguments[1])
+            }
+        });
         core.reply(Reply::Integer(receivers as i64));
         return Ok(());
     }

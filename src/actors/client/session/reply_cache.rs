@@ -12,8 +12,8 @@ use keyval_resp::Protocol;
 
 use crate::actors::state::clients::Endpoint;
 
-/// The cache key: the command's name in the table, the port, whether the client is read-only, and the protocol.
-type CacheKey = (&'static str, Endpoint, bool, Protocol);
+/// The cache key: the command's name in the table, the port, and the protocol.
+type CacheKey = (&'static str, Endpoint, Protocol);
 
 /// The encoded replies, each with the snapshot of the mesh's state from which it was built.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ mod tests {
         let mut reply_cache = ReplyCache::default();
         let mut encoded = 0;
         for protocol in [Protocol::Resp2, Protocol::Resp2, Protocol::Resp3, Protocol::Resp2] {
-            reply_cache.reply(("command", Endpoint::Client, false, protocol), None, || {
+            reply_cache.reply(("command", Endpoint::Client, protocol), None, || {
                 encoded += 1;
                 Bytes::from_static(b"*0\r\n")
             });

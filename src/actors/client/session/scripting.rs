@@ -20,6 +20,7 @@ use crate::actors::client::router::Notify;
 use crate::actors::client::script_orders;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::clients::Endpoint;
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
 use keyval_dispatch::transaction::Transaction;
@@ -134,11 +135,8 @@ pub(super) fn run(core: &mut Core, handler: scripting::Handler, arguments: Comma
         Ok(Step::ReplyIfCurrent(_)) if !core.has_caught_up => core.catch_up(arguments, context),
         Ok(Step::Reply(reply) | Step::ReplyIfCurrent(reply)) | Err(reply) => core.reply(reply),
         Ok(Step::Change(change, reply)) => {
-            let node = core.node.clone();
-            core.suspend(
-                async move { Resume::Reply(script_orders::commit(&node, change).await.err().unwrap_or(reply)) },
-                context,
-            );
+            let committed = script_orders::commit_for(core.node.clone(), core.connection.endpoint, change);
+            core.suspend(async move { Resume::Reply(committed.await.err().unwrap_or(reply)) }, context);
         }
         Ok(Step::Kill) => {
             let (requests, merge) = kill_requests(dictionary.chains.len());
@@ -175,7 +173,12 @@ impl Handles<Resume> for Session {
 }
 
 /// Runs a subcommand of `SCRIPT` or `FUNCTION` that was queued in a transaction.
-pub(super) async fn run_queued(node: Arc<Node>, handler: scripting::Handler, arguments: CommandArgsVec) -> Reply {
+pub(super) async fn run_queued(
+    node: Arc<Node>,
+    endpoint: Endpoint,
+    handler: scripting::Handler,
+    arguments: CommandArgsVec,
+) -> Reply {
     let mut is_current = false;
     loop {
         let Some(observed) = node.observed() else { return errors::joining() };
@@ -184,7 +187,7 @@ pub(super) async fn run_queued(node: Arc<Node>, handler: scripting::Handler, arg
             Ok(Step::ReplyIfCurrent(_)) if !is_current => script_orders::catch_up(&node).await,
             Ok(Step::Reply(reply) | Step::ReplyIfCurrent(reply)) | Err(reply) => return reply,
             Ok(Step::Change(change, reply)) => {
-                return script_orders::commit(&node, change).await.err().unwrap_or(reply);
+                return script_orders::commit_for(node, endpoint, change).await.err().unwrap_or(reply);
             }
             // In Valkey, no script can be running during a transaction.
             Ok(Step::Kill) => return Reply::error("NOTBUSY No scripts in execution right now."),

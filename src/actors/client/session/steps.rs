@@ -31,7 +31,6 @@ impl Core {
             match step {
                 Some(PipelineStep::Queue(mut list)) => {
                     list.session = self.client.id;
-                    list.passes_on = self.connection.passes_on(&self.node, || list.writes());
                     self.worker.queue(list);
                 }
                 Some(PipelineStep::Refused { command, arguments }) => self.statistics.count_refused(command, arguments),
@@ -63,17 +62,15 @@ impl Core {
         }
         if !self.connection.forwards() {
             for script in requests.iter_mut().filter(|request| may_escape(&request.words)) {
-                self.connection.update_heads(&self.node);
-                script.visible_ranges = self.connection.ranges_of_scripts();
+                script.visible_ranges = self.connection.ranges_of_scripts(&self.node);
             }
         }
-        let forwards = self.connection.passes_on(&self.node, || requests.iter().any(|request| request.write));
         self.worker.routed.add(requests.len(), 0);
         let submit = Submit {
             session: self.address.clone(),
             client: self.client.id,
             requests,
-            forwards,
+            is_from_client_port: self.connection.forwards(),
             accepts_replica_reads: self.connection.accepts_replica_reads(),
         };
         // `deliver` ignores the mailbox capacity, but each of at most `client.max_clients` clients has one batch in flight.

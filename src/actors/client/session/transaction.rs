@@ -18,7 +18,7 @@ impl Session {
         let routing = Routing {
             layout,
             dictionary: self.core.connection.dictionary(),
-            redirects_from: (!self.core.connection.forwards()).then_some(self.core.node.me.id),
+            is_from_client_port: self.core.connection.forwards(),
         };
         let protocol = self.core.connection.protocol();
         match self.transaction.step(spec, arguments, &routing) {

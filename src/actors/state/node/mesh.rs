@@ -44,6 +44,9 @@ impl Node {
         if self.published().is_none_or(|previous| previous.dictionary.config != published.dictionary.config) {
             self.apply_config(&published.dictionary.config);
         }
+        if let Some(previous) = self.published() {
+            self.cluster_changes.record(self.now().instant, self.me.id, &previous.dictionary, &published.dictionary);
+        }
         let previous = write(&self.view.published).replace(published.clone());
         if let Some(previous) = &previous {
             self.mesh_counters.count(previous, published);

@@ -39,6 +39,7 @@ use crate::actors::state::addresses::{Actors, GatewayAddress};
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::client_signals::Signal;
 use crate::actors::state::clients::Clients;
+use crate::actors::state::cluster_changes::ClusterChanges;
 use crate::actors::state::connections::ConnectionTable;
 use crate::actors::state::cursors::Cursors;
 use crate::actors::state::data_flow::DataFlows;
@@ -94,6 +95,7 @@ pub struct Node {
     pub clients: Clients,
     pub users: NodeUsers,
     pub scripts: NodeScripts,
+    pub cluster_changes: ClusterChanges,
     pub cursors: Mutex<Cursors>,
     pub search_cache: SearchCache,
     pub pubsub: Arc<PubSub>,
@@ -142,6 +144,7 @@ impl Node {
         let workers = settings.workers();
         Self {
             scripts: NodeScripts::default(),
+            cluster_changes: ClusterChanges::default(),
             cursors: Mutex::default(),
             search_cache: SearchCache::default(),
             pubsub: Arc::new(PubSub::new(me.id, me.incarnation, settings.client.output_limit)),

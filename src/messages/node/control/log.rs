@@ -1,5 +1,7 @@
 //! The contents of the Raft log.
 
+use std::collections::BTreeMap;
+
 use keyval_types::{NodeId, RangeId, Version};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +34,17 @@ pub enum Proposal {
     Report(Box<Report>),
     /// Lets these damaged ranges be served, without their keys. Needs feature level 14.
     AcceptLoss(Vec<RangeId>),
+    /// Divides the slots among the drones. Needs feature level 14.
+    AssignSlots(SlotOwners),
+}
+
+/// The drone that cluster clients are sent to for each slot, while that drone is up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotOwners {
+    /// The drones among which the slots were divided, with their weights.
+    pub drones: BTreeMap<NodeId, u32>,
+    /// The owner of each sharded range.
+    pub ranges: Vec<NodeId>,
 }
 
 impl Proposal {

@@ -79,31 +79,17 @@ fn the_events_of_a_key_keep_their_order_when_a_transaction_moves_it() {
     }
 }
 
-/// Subscribes on the cluster port of the second node, after the command with which the client introduces itself.
-pub fn assert_cluster_port_reports_all_keys(mesh: &Mesh, introduction: &str) {
+#[test]
+fn a_setting_gives_the_cluster_port_the_events_of_all_keys() {
+    let mesh = notifying_mesh(plan(2, 1).spread().with("KEYVAL__CLUSTER__ALL_KEYSPACE_EVENTS", "true"));
     expect(&mut connect(&mesh.nodes[0].client, 0), &[("CONFIG SET notify-keyspace-events EA", "OK")]);
     let channel = "__keyevent@0__:set";
     let mut subscriber = connect(&mesh.nodes[1].cluster, 0);
-    ask(&mut subscriber, introduction);
     expect(&mut subscriber, &[(&format!("SUBSCRIBE {channel}"), &format!("[subscribe {channel} 1]"))]);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
     let mut writer = connect(&mesh.nodes[0].client, 0);
     keys.iter().for_each(|key| assert_eq!(ask(&mut writer, &format!("SET {key} v")), "OK"));
     assert_receives(&mut subscriber, channel, &keys.iter().collect::<Vec<_>>());
-}
-
-#[test]
-fn a_setting_gives_the_cluster_port_the_events_of_all_keys() {
-    let mesh = notifying_mesh(plan(2, 1).spread().with("KEYVAL__CLUSTER__ALL_KEYSPACE_EVENTS", "true"));
-    assert_cluster_port_reports_all_keys(&mesh, "PING");
-}
-
-#[test]
-fn valkey_glide_gets_each_event_from_the_one_node_on_which_it_subscribes() {
-    let mesh = notifying_mesh(plan(2, 1).spread());
-    for library in ["GlidePy", "GlideJava(framework:1.2)"] {
-        assert_cluster_port_reports_all_keys(&mesh, &format!("CLIENT SETINFO LIB-NAME {library}"));
-    }
 }
 
 #[test]

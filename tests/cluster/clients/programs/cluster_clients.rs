@@ -1,11 +1,8 @@
 //! The `RedisCluster` of redis-py and of phpredis on a packed mesh, whose head fails or moves.
 
-use std::time::Duration;
-
 use super::process::{Process, Program};
 use super::{PATIENCE, url};
-use crate::connections::topology::Subscriber;
-use crate::mesh::{Mesh, until, until_every};
+use crate::mesh::{Mesh, until};
 use crate::placement::pinned::{ask, connect, plan, start};
 use crate::placement::shards::until_packed;
 
@@ -64,7 +61,7 @@ fn redis_py_fails_over_when_the_head_is_killed() {
 }
 
 #[test]
-fn redis_py_finds_all_keys_at_a_former_head() {
+fn redis_py_finds_all_keys_after_the_head_has_moved() {
     let Some(program) = Program::find(PROGRAM) else { return };
     let mesh = packed_mesh();
     let head = mesh.holders(0, "key")[0];
@@ -77,15 +74,11 @@ fn redis_py_finds_all_keys_at_a_former_head() {
         assert_eq!(step(client, "dbsize"), "500");
     }
 
-    let mut subscriber = Subscriber::connect(&mesh.nodes[head].cluster);
-
     mesh.pause(head);
     until_replaced(&mesh, other, head);
     mesh.resume(head);
     until_replaced(&mesh, head, head);
     mesh.until_well(other, 3, PATIENCE);
-    // Each client finds the same frame before its next reply.
-    while subscriber.line() != "SMIGRATED" {}
 
     for (client, (name, expected)) in clients.iter_mut().zip(steps) {
         assert_eq!(step(client, name), expected, "{name}");
@@ -97,11 +90,10 @@ fn redis_py_finds_all_keys_at_a_former_head() {
 /// phpredis asks only the other primaries for a new slot map.
 #[test]
 #[ignore = "slow: make test-long"]
-fn phpredis_makes_the_mesh_spread_and_then_outlives_the_head_that_it_knew() {
+fn phpredis_outlives_the_head_of_a_packed_mesh() {
     let Some(program) = Program::find("php/phpredis_cluster.php") else { return };
     let mesh = packed_mesh();
     let head = mesh.holders(0, "key")[0];
-    let other = mesh.others(head)[0];
     let seeds: Vec<&str> = mesh.nodes.iter().map(|node| node.cluster.as_str()).collect();
     let client = program.start(&[], &[("SEEDS", &seeds.join(","))], mesh.folder());
     let until_every_key_is_written = || {
@@ -110,13 +102,8 @@ fn phpredis_makes_the_mesh_spread_and_then_outlives_the_head_that_it_knew() {
             client.output()[before..].iter().rev().take_while(|line| *line == "written").count() >= 40
         });
     };
-    until_every(Duration::from_secs(1), "the mesh spreads", PATIENCE, || {
-        let status = mesh.ctl(other, &["status"]).unwrap_or_default();
-        status["shards"]["summary"].as_str().is_some_and(|summary| summary.contains("through the cluster port"))
-    });
-    mesh.until_settled(other, PATIENCE);
     until_every_key_is_written();
-    assert_eq!(client.output().iter().find(|line| *line != "written"), None, "spreading causes no error");
+    assert_eq!(client.output().iter().find(|line| *line != "written"), None);
 
     mesh.kill(head);
     until_every_key_is_written();

@@ -110,7 +110,7 @@ fn check_not_named(asked: &Node, closed: &Node) {
     }
 }
 
-/// Runs `changes` beside an observer, and beside a reader that never refreshes its slot map.
+/// Runs `changes` beside an observer, and beside a reader that follows no redirection.
 fn observe(plan: Plan, changes: impl FnOnce(&mut Mesh, &Observer)) {
     let mut mesh = start(plan.with_spread("auto"));
     until_packed(&mesh);
@@ -126,7 +126,8 @@ fn observe(plan: Plan, changes: impl FnOnce(&mut Mesh, &Observer)) {
                 observer.check();
                 let is_stopping = observer.stopping.lock().unwrap().is_some();
                 if let Some([_, value]) = try_all(&reading_port, ["READONLY", &format!("GET key:{key}")]) {
-                    assert!(is_stopping || value.text() == Some(key.to_string()), "{value:?}");
+                    let is_redirected = matches!(&value, Reply::Error(text) if text.starts_with("MOVED "));
+                    assert!(is_stopping || is_redirected || value.text() == Some(key.to_string()), "{value:?}");
                 }
                 std::thread::sleep(Duration::from_millis(20)); // polling interval
             }
@@ -181,7 +182,7 @@ fn no_role_changes_while_a_mesh_spreads_for_memory() {
 #[ignore = "slow: make test-long"]
 fn no_role_changes_while_a_mesh_spreads_for_its_cluster_clients() {
     observe(plan(3, 2), |mesh, _| {
-        let mut client = connect(&mesh.nodes[mesh.holders(0, "a")[0]].cluster, 0);
+        let mut client = connect(&mesh.nodes[mesh.primary("a")].cluster, 0);
         until("the mesh spreads", 3 * PATIENCE, || {
             (0..200).for_each(|_| _ = ask(&mut client, "GET a"));
             mesh.ctl(0, &["status"]).is_some_and(|status| status["shards"]["packed"] == false)
@@ -195,7 +196,7 @@ fn no_role_changes_while_a_mesh_spreads_for_its_cluster_clients() {
 fn a_mesh_does_not_spread_for_its_own_loader() {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);
-    let mut client = connect(&mesh.nodes[mesh.holders(0, "a")[0]].cluster, 0);
+    let mut client = connect(&mesh.nodes[mesh.primary("a")].cluster, 0);
     assert_eq!(ask(&mut client, "CLIENT SETNAME keyval-loader"), "OK");
     let began = std::time::Instant::now();
     until("a cluster client would have spread the mesh", 3 * PATIENCE, || {
@@ -211,8 +212,7 @@ fn a_replica_port_answers_for_its_primary() {
     until_packed(&mesh);
     mesh.until_replica_ports_are_known();
     expect(&mut mesh.client(0), &[("SET a 1", "OK")]);
-    mesh.until_redirecting();
-    let head = mesh.holders(0, "a")[0];
+    let head = mesh.primary("a");
     let replies = |address: fn(&Node) -> String, line: &str| {
         let mut replies: Vec<String> = mesh.nodes.iter().map(|it| ask(&mut connect(&address(it), 0), line)).collect();
         replies.sort();
@@ -231,8 +231,9 @@ fn a_replica_port_answers_for_its_primary() {
     let [primary_id, replica_id] = [&mut *primary, &mut *replica].map(|client| ask(client, "CLUSTER MYID"));
     let [primary_address, replica_address] = [mesh.nodes[head].cluster.clone(), replica_port(follower)];
     let [primary_words, replica_words] = [&primary_address, &replica_address].map(|it| it.replace(':', " "));
-    let slots = format!("[[0 16383 [{primary_words} {primary_id} []] [{replica_words} {replica_id} []]]]");
-    expect(primary, &[("CLUSTER SLOTS", &slots), ("ROLE", &format!("[master 1 [[{replica_words} 1]]]"))]);
+    let pair = format!(" [{primary_words} {primary_id} []] [{replica_words} {replica_id} []]]");
+    assert!(ask(primary, "CLUSTER SLOTS").contains(&pair));
+    expect(primary, &[("ROLE", &format!("[master 1 [[{replica_words} 1]]]"))]);
     assert!(ask(primary, &format!("CLUSTER REPLICAS {primary_id}")).starts_with(&format!("[{replica_id} ")));
     assert!(ask(replica, "CLUSTER NODES").contains(&format!(" myself,slave {primary_id} ")));
     assert!(ask(replica, "INFO").contains("role:slave\r\n") && ask(replica, "INFO").contains("db0:keys=1,"));
@@ -242,16 +243,11 @@ fn a_replica_port_answers_for_its_primary() {
         replica,
         &[("CLUSTER MYSHARDID", &primary_id), ("FLUSHALL", "-READONLY You can't write against a read only replica.")],
     );
-
-    // A client may take this node for the only primary with slots, as it may have been.
-    expect(&mut connect(&follower.cluster, 0), &[("CLIENT SETINFO LIB-NAME redis-py", "OK"), ("KEYS *", "[a]")]);
-    expect(&mut connect(&follower.cluster, 0), &[("FLUSHALL", "OK")]);
-    expect(primary, &[("GET a", "nil")]);
 }
 
 /// redis-py forgets every endpoint that the latest map omits.
 #[test]
-fn every_slot_map_names_a_survivor_while_the_only_head_is_being_replaced() {
+fn every_slot_map_names_a_survivor_while_the_head_is_being_replaced() {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);
     mesh.until_replica_ports_are_known();

@@ -9,6 +9,7 @@ mod large;
 mod room;
 mod settings;
 mod shards;
+mod slots;
 mod slow_disks;
 mod stops;
 mod successor;

@@ -37,7 +37,11 @@ pub fn candidate(id: u64, incarnation: u64) -> NodeDescriptor {
         id: NodeId(id),
         incarnation: Incarnation(incarnation),
         name: format!("n{id}"),
-        addresses: Addresses { peer: format!("10.0.0.{id}:16234"), ..Addresses::default() },
+        addresses: Addresses {
+            peer: format!("10.0.0.{id}:16234"),
+            cluster: format!("10.0.0.{id}:7234"),
+            ..Addresses::default()
+        },
         zone: String::new(),
         host: String::new(),
         weight: 100,

@@ -61,6 +61,18 @@ impl ScanOrder {
         Self { ranges, early, first: locator.map().ids().start.into(), first_group, stops, tags, tag }
     }
 
+    /// The order for a primary of the cluster port that has lost slots this often. Also returns whether the scan must cover all slots.
+    ///
+    /// A scan that began before a loss would miss those slots. So its tag changes with each, and it
+    /// then restarts over all slots, which the upper half of the tags stands for.
+    pub fn for_primary(locator: Locator<'_>, departures: u64, losses: u64, cursor: u64) -> (Self, bool) {
+        let order = Self::new(locator, departures);
+        let half = order.tags / 2;
+        let own_tag = (departures + losses) % half;
+        let is_widened = cursor != 0 && (cursor >> CURSOR_BITS) / order.stops != own_tag;
+        (Self { tag: if is_widened { half + departures % half } else { own_tag }, ..order }, is_widened)
+    }
+
     /// The ranges in the order of their visits. A group with leaving rules occurs twice.
     pub fn ranges(&self) -> &[RangeId] {
         &self.ranges

@@ -23,8 +23,7 @@ pub struct ClientOptions {
     pub protocol: Protocol,
     /// The database that the client has selected.
     pub database: Database,
-    /// Whether the client is on the client port. Its commands may then use all ranges of a shard
-    /// together, and are forwarded to other nodes rather than answered with `MOVED`.
+    /// Whether the client is on the client port. Its commands may then use all ranges of a shard together.
     pub forwards: bool,
     /// Whether the client accepts a read from a replica that is not the head.
     pub replica_reads: bool,
@@ -35,8 +34,6 @@ pub struct ClientOptions {
 pub struct RawCommands {
     /// Identifies the connection, as in [`Input::Submit`](crate::router::Input::Submit).
     pub session: u64,
-    /// Whether a command that must wait may go to another node, instead of getting `MOVED`.
-    pub passes_on: bool,
     /// The state of the connection.
     pub client: ClientOptions,
     /// The dictionary that has located the commands.
@@ -104,7 +101,6 @@ impl RawCommands {
     pub fn new(dictionary: Arc<Dictionary>, shard: ShardId, client: ClientOptions, since: Instant) -> Self {
         Self {
             session: 0,
-            passes_on: client.forwards,
             client,
             dictionary,
             shard,

@@ -147,9 +147,9 @@ impl Router {
         if list.client.replica_reads && !list.writes && self.is_read_here(list.shard.first_range()) {
             return Some(Destination::Here);
         }
-        match self.decide(now, list.session, list.shard.first_range(), true) {
-            Action::Send(to) if to == Destination::Here || list.client.forwards => Some(to),
-            Action::Send(_) | Action::Park(_) | Action::Moved(_) => None,
+        match self.decide(now, list.shard.first_range()) {
+            Action::Send(to) => Some(to),
+            Action::Park(_) => None,
         }
     }
 

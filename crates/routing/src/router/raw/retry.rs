@@ -65,7 +65,7 @@ impl Router {
                 continue;
             }
             let ids = (RETRY_TICKET, list.session);
-            let options = (list.passes_on, false);
+            let options = (list.client.forwards, false);
             self.on_submit(now, ids, requests, options, Some(Retried { list, indexes }), effects);
         }
         true

@@ -34,10 +34,10 @@ fn finish(case: &mut Case, run: &Run, reply: &Reply) -> Vec<Effect> {
 
 #[test]
 fn consecutive_diverted_commands_form_one_run_on_both_ports() {
-    for passes_on in [true, false] {
+    for is_from_client_port in [true, false] {
         let mut case = case();
         case.step(adopt(dictionary(2, Some(ME))));
-        case.submit_at(1, &[set("a"), set("b"), set("a")], passes_on);
+        case.submit_at(1, &[set("a"), set("b"), set("a")], is_from_client_port);
         let outcomes = vec![Outcome::Rejected(Rejection::Oversized), moved(), moved()];
         assert_eq!(case.step(Input::Outcomes { ticket: 1, from: 0, outcomes }), []);
         let run = only_run(&mut case);

@@ -62,8 +62,13 @@ fn new_coordinator(head: Option<NodeId>) -> Coordinator {
 #[test]
 fn the_coordinator_runs_consecutive_relocated_commands_in_one_transaction() {
     let mut coordinator = new_coordinator(Some(TWO));
-    let submit =
-        Input::Submit { ticket: 1, session: 1, requests: vec![set_of(1); 3], passes_on: true, reads_here: false };
+    let submit = Input::Submit {
+        ticket: 1,
+        session: 1,
+        requests: vec![set_of(1); 3],
+        is_from_client_port: true,
+        reads_here: false,
+    };
     step(&mut coordinator, ms(0), submit);
     let outcomes = vec![Outcome::Rejected(Rejection::Relocated); 3];
     let effects = step(&mut coordinator, ms(1), Input::Carried { peer: TWO, id: 1, from: 0, outcomes });
@@ -89,7 +94,7 @@ fn the_coordinator_refuses_the_transactions_behind_a_write_that_finds_no_head() 
     let mut effects = step(
         &mut coordinator,
         ms(0),
-        Input::Submit { ticket: 1, session: 1, requests, passes_on: true, reads_here: false },
+        Input::Submit { ticket: 1, session: 1, requests, is_from_client_port: true, reads_here: false },
     );
     while answers(&effects).len() < 2 {
         let deadline = coordinator.deadline().expect("the write times out");

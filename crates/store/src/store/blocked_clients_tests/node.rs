@@ -289,7 +289,7 @@ impl Node {
 
     fn submit(&mut self, worker: usize, (ticket, session): (u64, u64), request: RangeRequest) {
         let requests = vec![RangeRequest { session, ..request }];
-        let input = Input::Submit { ticket, session, requests, passes_on: true, reads_here: false };
+        let input = Input::Submit { ticket, session, requests, is_from_client_port: true, reads_here: false };
         self.queue.push_back(Delivery::Coordinator(worker, input));
     }
 }

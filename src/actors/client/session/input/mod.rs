@@ -161,7 +161,6 @@ impl Session {
         self.core
             .pipeline
             .begin_turn(self.core.connection.ordering(&self.core.node), self.core.worker.routed.is_full());
-        self.core.connection.covers_others &= !self.core.pipeline.is_done();
         Turn::new(now, session_ticket(self.core.client.id))
     }
 
