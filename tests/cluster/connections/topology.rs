@@ -106,7 +106,8 @@ fn the_frames_alone_keep_a_slot_map_right_through_a_join_and_a_failover() {
     mesh.until_settled(0, PATIENCE);
     let mut subscriber = Subscriber::connect(&mesh.nodes[0].cluster);
     let mut plain = Subscriber::connect(&mesh.nodes[0].client);
-    let (mut known, mut sequences) = (primaries(&mesh, 0), BTreeSet::new());
+    let mut known = primaries(&mesh, 0);
+    let mut sequences = BTreeSet::new();
     let mut catch_up = |mesh: &Mesh| {
         while known != primaries(mesh, 0) {
             assert!(subscriber.follow(&mut known, sequences.is_empty()).is_none_or(|number| sequences.insert(number)));

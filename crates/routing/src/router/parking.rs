@@ -219,7 +219,7 @@ impl Router {
         }
     }
 
-    /// Ends the expired backoffs and redirect delays of nodes. Returns whether there were any.
+    /// Ends the expired backoffs of nodes. Returns whether there were any.
     fn expire_link_backoffs(&mut self, now: Instant) -> bool {
         let mut opened = false;
         for link in self.links.values_mut() {

@@ -253,7 +253,8 @@ impl Node {
             }
             PipelineStep::Submit(requests) => {
                 self.routes.routed += 1;
-                let (is_from_client_port, reads_here) = (session.client.forwards, session.client.replica_reads);
+                let is_from_client_port = session.client.forwards;
+                let reads_here = session.client.replica_reads;
                 self.post(NodeInput::Router(router::Input::Submit {
                     ticket: id,
                     session: id,

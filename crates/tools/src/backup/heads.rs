@@ -1,6 +1,6 @@
-//! Connections to the heads of a mesh's ranges, for writing many keys without a forwarding hop.
+//! Connections to the primaries of a mesh's slots, for writing many keys. In a spread mesh those are the heads.
 //!
-//! A key of a key group also goes to the head of its slot, which forwards it. So one key's commands share a connection while it moves.
+//! A key of a key group also goes to the primary of its slot, which forwards it. So one key's commands share a connection while it moves.
 
 use std::collections::BTreeMap;
 
