@@ -327,6 +327,9 @@ impl Network {
             context.later.push((at, Event::Patience { connection: id, way, cut }));
             return;
         }
+        // The end that has timed out knows it at once. The other may have to time out too.
+        let Connection { ends, lane, .. } = *connection;
+        context.later.push((context.now, Event::Notice { host: ends[way].host, connection: id, ends, lane }));
         self.break_connection(id, Break::Closed, context);
     }
 
