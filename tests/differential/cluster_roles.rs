@@ -89,6 +89,7 @@ const OF_THE_PROCESS: &str = "acl|save commandlog|get commandlog|len config|rewr
 const DIFFERENCES: &[(&str, &str, &str)] = &[
     ("eval evalsha fcall", "reading replica", "a script that may write runs at its primary"),
     ("fcall", "replica", "a function without keys that may write is refused as FCALL_RO refuses it"),
+    ("pfcount", "reading replica in a script", "it stores no cached count, so a read-only script may call it"),
     ("ssubscribe", "right primary in MULTI", "Valkey refuses only this subscription in a transaction"),
     ("ssubscribe", "replica in MULTI", "likewise"),
     ("ssubscribe", "reading replica in MULTI", "likewise"),
@@ -96,6 +97,12 @@ const DIFFERENCES: &[(&str, &str, &str)] = &[
     ("msetex", "replica", "likewise"),
     ("msetex", "reading replica", "likewise"),
     ("wait", "replica", "the error leaves out a remark on writable replicas"),
+];
+
+/// Both refuse a write in a read-only script of a replica, but Valkey gives the second reason.
+const SCRIPT_REFUSALS: [&str; 2] = [
+    "-ERR Write commands are not allowed from read-only scripts.",
+    "-ERR Attempted to access a non local key in a cluster node",
 ];
 
 /// The endpoints of one cluster: the primaries, and then their replicas.
@@ -134,6 +141,16 @@ struct Outcome {
     reply: String,
 }
 
+/// A command alone, in a transaction, and in a script.
+fn forms(plain: &Command, eval: &str) -> [(&'static str, Vec<Command>); 3] {
+    let script = [command(&format!("{eval} return(redis.pcall(unpack(ARGV))) 1 {KEY}")), plain.clone()].concat();
+    [
+        ("", vec![plain.clone()]),
+        (" in MULTI", vec![command("MULTI"), plain.clone(), command("EXEC")]),
+        (" in a script", vec![script]),
+    ]
+}
+
 fn with_keys(cluster: &Cluster, commands: &[(String, Command)]) -> Vec<Outcome> {
     let right = cluster.send_to_owner(&format!("DEL {KEY}"));
     let wrong = (right + 1) % NODES;
@@ -149,11 +166,7 @@ fn with_keys(cluster: &Cluster, commands: &[(String, Command)]) -> Vec<Outcome> 
     for (role, endpoint, first) in endpoints {
         let mut connection = cluster.connect(endpoint);
         for (name, plain) in commands {
-            let script = [command("EVAL return(redis.pcall(unpack(ARGV))) 1 1"), plain.clone()].concat();
-            let mut forms =
-                vec![("", vec![plain.clone()]), (" in MULTI", vec![command("MULTI"), plain.clone(), command("EXEC")])];
-            forms.extend((endpoint < NODES).then(|| (" in a script", vec![script])));
-            for (form, lines) in forms {
+            for (form, lines) in forms(plain, if endpoint < NODES { "EVAL" } else { "EVAL_RO" }) {
                 connection.call(first);
                 let replies: Vec<String> =
                     connection.pipeline(&lines).iter().map(|it| cluster.show(plain, it)).collect();
@@ -188,6 +201,26 @@ fn without_keys(cluster: &Cluster) -> Vec<Outcome> {
             let reply = connections[endpoint].pipeline(std::slice::from_ref(&arguments)).remove(0);
             let case = format!("{} {}", if endpoint < NODES { "primary" } else { "replica" }, endpoint % NODES);
             outcomes.push(Outcome { command: name_of(line), case, reply: cluster.show(&arguments, &reply) });
+        }
+    }
+    outcomes
+}
+
+/// The commands on all keys, in transactions. Each primary is flushed while those before it are empty and those after it are not.
+fn without_keys_in_transactions(cluster: &Cluster) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
+    for flush in ["FLUSHDB", "FLUSHALL"] {
+        (0..60).for_each(|number| _ = cluster.send_to_owner(&format!("SET key:{number} v")));
+        cluster.await_replicas();
+        for endpoint in (0..2 * NODES).rev() {
+            let mut connection = cluster.connect(endpoint);
+            for line in ["DBSIZE", "KEYS key:*", "SCAN 0 COUNT 100000", flush, "DBSIZE"] {
+                let lines = ["MULTI", line, "EXEC"].map(command);
+                let replies: Vec<_> =
+                    connection.pipeline(&lines).iter().map(|it| cluster.show(&lines[1], it)).collect();
+                let case = format!("endpoint {endpoint} in MULTI");
+                outcomes.push(Outcome { command: name_of(line), case, reply: replies.join(", ") });
+            }
         }
     }
     outcomes
@@ -329,7 +362,10 @@ fn each_endpoint_replies_like_that_of_a_valkey_cluster_before_and_after_a_spread
     let (ours, slots) = slot_map(&mesh).expect("a slot map");
     let Some((_nodes, theirs)) = valkey_cluster(&slots) else { return };
     let commands = samples(&ours, &theirs);
-    let run = |cluster| [with_keys(cluster, &commands), without_keys(cluster), messages(cluster)].into_iter().flatten();
+    let run = |cluster| {
+        let keyless = [without_keys, without_keys_in_transactions, messages];
+        with_keys(cluster, &commands).into_iter().chain(keyless.into_iter().flat_map(move |part| part(cluster)))
+    };
     let expected: Vec<Outcome> = run(&theirs).collect();
     let compare = |layout: &str| {
         let mut unused: Vec<_> = DIFFERENCES.iter().collect();
@@ -340,7 +376,7 @@ fn each_endpoint_replies_like_that_of_a_valkey_cluster_before_and_after_a_spread
                 names.split_whitespace().any(|name| name == command) && case.starts_with(start)
             };
             unused.retain(|difference| !applies(difference));
-            if !DIFFERENCES.iter().any(applies) {
+            if !DIFFERENCES.iter().any(applies) && [&reply, &valkey.reply] != SCRIPT_REFUSALS {
                 report += &format!("{command} at {case}: {reply} | Valkey: {}\n", valkey.reply);
             }
         }

@@ -52,11 +52,6 @@ impl<'a> Routing<'a> {
     fn planner(&self) -> Planner<'a> {
         Planner::new(self.layout, self.dictionary)
     }
-
-    /// Whether the connection's transactions may span ranges and databases.
-    fn coordinates(&self) -> bool {
-        self.is_from_client_port
-    }
 }
 
 /// What the session does for a command.
@@ -264,7 +259,7 @@ impl Transaction {
     }
 
     fn watch(&mut self, keys: &[Bytes], routing: &Routing<'_>) -> Result<Step, Reply> {
-        if !routing.coordinates() {
+        if !routing.is_from_client_port {
             routing.layout.map.shared_range(keys)?;
         }
         let ranges = self.watches.unwatched(routing.planner().locator(), keys)?;

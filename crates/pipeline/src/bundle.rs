@@ -78,8 +78,12 @@ impl Bundle {
         let protocol = if message.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         let is_first_send = message.numbering.is_none_or(|numbering| numbering.first.attempt == Attempt::First);
         let database = Database::new(message.database.into()).filter(|_| is_first_send);
-        let client =
-            database.map(|database| ClientOptions { protocol, database, forwards: true, replica_reads: false });
+        let client = database.map(|database| ClientOptions {
+            protocol,
+            database,
+            is_on_client_port: true,
+            replica_reads: false,
+        });
         let answers = SmallVec::new();
         Self { message, peer: Some(peer), client, answers, encoded: Bytes::new() }
     }

@@ -132,7 +132,7 @@ impl<H: Host> Start<'_, '_, H> {
         let Context { client, output, .. } = &*self.context;
         self.batch.has_room(output)
             && !self.batch.refuses(access.precedence)
-            && (client.forwards || self.is_for_own_slot(access, keys()))
+            && (client.is_on_client_port || self.is_for_own_slot(access, keys()))
     }
 
     #[inline(never)]
@@ -155,7 +155,8 @@ impl<H: Host> Start<'_, '_, H> {
 
     /// Whether the commands for other ranges or shards wait for a script (guard K7 in docs/internals/protocol.md).
     fn holds_others_back(&self, range: RangeId) -> bool {
-        let locator = self.context.store.locator_for(self.context.client.database, self.context.client.forwards);
+        let locator =
+            self.context.store.locator_for(self.context.client.database, self.context.client.is_on_client_port);
         locator.is_some_and(|locator| locator.is_dedicated(range) || locator.is_packed())
     }
 
@@ -285,8 +286,8 @@ impl<H: Host> Start<'_, '_, H> {
         let is_function = matches!(ScriptKind::of(call.command), Some(ScriptKind::Function));
         let is_local = chain.head().is_some_and(|head| head.node == worker.config.me);
         let knows_script = |locator| host.knows_script(call, locator, dictionary);
-        (is_local || client.forwards && !is_function)
-            && store.locator_for(client.database, client.forwards).is_some_and(knows_script)
+        (is_local || client.is_on_client_port && !is_function)
+            && store.locator_for(client.database, client.is_on_client_port).is_some_and(knows_script)
     }
 
     /// Runs a few transactions that have arrived whole, from `MULTI` to `EXEC`, and advances `consumed`.
@@ -314,7 +315,7 @@ impl<H: Host> Start<'_, '_, H> {
         let shard = self
             .context
             .store
-            .locator_for(self.context.client.database, self.context.client.forwards)
+            .locator_for(self.context.client.database, self.context.client.is_on_client_port)
             .and_then(|locator| locator.shard_of(exec.range()));
         let access = Access::raw(Precedence::Signal, exec.range(), shard, transaction.writes);
         let keys = || transaction.queued().flat_map(|(call, _)| call.keys());

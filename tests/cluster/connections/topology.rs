@@ -1,6 +1,6 @@
 //! The push frames of `CLIENT MAINT_NOTIFICATIONS`: a client that follows only them has the right slot map.
 
-mod fixed_roles;
+pub mod fixed_roles;
 mod steady_slots;
 mod valkey_tools;
 
@@ -89,7 +89,7 @@ fn slots(list: &str) -> Vec<usize> {
 }
 
 /// The address of each slot's primary, by `CLUSTER SLOTS`.
-fn primaries(mesh: &Mesh, at: usize) -> Vec<String> {
+pub fn primaries(mesh: &Mesh, at: usize) -> Vec<String> {
     let Ok(Reply::Array(runs)) = mesh.ask(at, &["CLUSTER", "SLOTS"]) else { panic!("no slot map") };
     let map = runs.iter().flat_map(|run| {
         let Reply::Array(run) = run else { panic!("{run:?}") };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::client::Client;
 use crate::connections::sentinel::{agreed_primary, start};
+use crate::connections::topology::primaries;
 use crate::mesh::{Mesh, Plan, until, until_every};
 use crate::placement::pinned::{ask, connect, expect, replicas, show};
 
@@ -92,8 +93,10 @@ fn the_head_of_a_group_is_handed_to_the_replica_with_its_clients_without_an_erro
         crate::placement::groups::list(&mesh, 0).is_some_and(|groups| crate::placement::groups::are_settled(&groups))
     });
     let tail = mesh.holders(0, "app:0")[1];
+    let slot_map = primaries(&mesh, 0);
     with_clients(&mesh, tail, 0, || {
         until_every(POLL_INTERVAL, "the head has moved", PATIENCE, || mesh.holders(tail, "app:0")[0] == tail);
         assert_explained(&mesh, "group:app", tail);
     });
+    assert!(primaries(&mesh, 0) == slot_map, "the slot map has changed");
 }

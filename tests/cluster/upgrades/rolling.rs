@@ -10,6 +10,7 @@ use keyval_types::FeatureLevel;
 use serde_json::Value;
 
 use crate::client::{Client, Reply};
+use crate::connections::topology::fixed_roles::check_roles;
 use crate::copying::backup::verify;
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::support::background_threads::{BackgroundThreads, StopSignal};
@@ -108,6 +109,7 @@ fn upgrade(mesh: &mut Mesh, release: Release, acknowledged: &Acknowledged) {
         replace(mesh, node, build);
         settle(mesh, acknowledged);
         run_cross_range_scripts(mesh, &mut runs);
+        mesh.nodes.iter().for_each(|node| check_roles(node, &mesh.nodes));
     };
     make_commander(mesh, 0);
     replace(mesh, 1, &new);

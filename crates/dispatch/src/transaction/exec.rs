@@ -11,7 +11,7 @@ use super::queue::{Queue, is_local, may_wait, selection};
 use super::watches::{Watches, releases};
 use super::{Continuation, Rest, Routing, Step};
 use crate::plan::only_range;
-use crate::spec::{Spec, Work, keys};
+use crate::spec::{Route, Spec, Work, keys};
 
 /// Once the replies of a transaction's connection commands take this much memory, the remaining ones are refused.
 const MAX_LOCAL_REPLY_BYTES: usize = 64 << 20;
@@ -68,7 +68,11 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
 
 /// Where `EXEC` goes.
 pub(super) fn destination(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<Address, Reply> {
-    if routing.coordinates() { Ok(choose_address(queue, watches, routing)) } else { locate(queue, watches, routing) }
+    if routing.is_from_client_port {
+        Ok(choose_address(queue, watches, routing))
+    } else {
+        locate(queue, watches, routing)
+    }
 }
 
 /// The range that can run the whole transaction by itself, or else the coordinator.
@@ -99,7 +103,7 @@ fn all_keys<'a>(queue: &'a Queue, watches: &'a Watches) -> impl Iterator<Item = 
     named.chain(watches.keys().map(|(_, key)| key))
 }
 
-/// The range of a transaction whose keys must share a slot. Only key groups can make it need a coordinator.
+/// The range of a transaction whose keys must share a slot. Key groups and commands on all keys need a coordinator.
 fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<Address, Reply> {
     let (range, planner) = (routing.layout.map.shared_range(all_keys(queue, watches))?, routing.planner());
     let has_groups = planner.version() > 0 && all_keys(queue, watches).next().is_some();
@@ -109,6 +113,15 @@ fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<Add
     };
     if watches.keys().any(|(watched, _)| is_foreign(*watched)) {
         return Err(Reply::error("EXECABORT Transaction discarded because of: a watched key is in another database"));
+    }
+    let is_on_all_keys = |spec: &Spec| match spec.work {
+        Work::Data(Route::Every(_) | Route::Scan, _) | Work::Walk(_) => {
+            spec.name == "flushall" || !routing.layout.map.is_pinned()
+        }
+        _ => false,
+    };
+    if queue.commands.iter().any(|(spec, _)| is_on_all_keys(spec)) {
+        return Ok(Address::Coordinator(routing.layout.database));
     }
     if !has_groups {
         return Ok(range.into());

@@ -103,16 +103,12 @@ fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), 
         _ if crate::permissions::is_refused_in_transaction(spec, arguments) => {
             Err(errors::not_in_transaction(spec.name))
         }
-        // It spans all databases.
-        _ if spec.name == "flushall" && !routing.coordinates() => Err(errors::not_in_transaction(spec.name)),
         _ if is_local(spec) => Ok(()),
         Work::PubSub(Command::Publish { .. }) => Ok(()),
-        Work::Data(..) | Work::Walk(_) if routing.coordinates() && spec.group != "cluster" => Ok(()),
-        Work::Data(Route::Keys | Route::Split(_), _) => {
+        Work::Data(Route::Keys | Route::Split(_), _) if !routing.is_from_client_port => {
             routing.layout.map.shared_range(keys(spec, arguments)).map(drop)
         }
-        Work::Data(..) | Work::Walk(_) if routing.layout.map.is_pinned() => Ok(()),
-        Work::Data(..) | Work::Walk(_) => Err(errors::needs_pinned_database(spec.name)),
+        Work::Data(..) | Work::Walk(_) if spec.group != "cluster" => Ok(()),
         _ => Err(errors::not_in_transaction(spec.name)),
     }
 }
@@ -124,7 +120,7 @@ pub(super) fn selection(spec: &Spec, arguments: &[Bytes]) -> Option<Database> {
 
 fn check_select(selection: Option<Database>, routing: &Routing<'_>) -> Result<(), Reply> {
     match selection {
-        Some(database) if database != routing.layout.database && !routing.coordinates() => {
+        Some(database) if database != routing.layout.database && !routing.is_from_client_port => {
             Err(Reply::error("ERR a transaction on the cluster port works on one database; send SELECT before MULTI"))
         }
         _ => Ok(()),

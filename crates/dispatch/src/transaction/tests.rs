@@ -49,8 +49,7 @@ fn exec_is_one_request_that_is_a_write_only_if_a_command_is() {
 
 #[test]
 fn a_refused_command_aborts_the_transaction() {
-    for refused in ["NOSUCH", "GET", "MULTI", "WATCH a", "MSET a 1 b 2", "DBSIZE", "KEYS *", "SELECT 1", "MESH STATUS"]
-    {
+    for refused in ["NOSUCH", "GET", "MULTI", "WATCH a", "MSET a 1 b 2", "SELECT 1", "MESH STATUS"] {
         let mut transaction = Transaction::default();
         assert!(matches!(send(&mut transaction, &SHARDED, &format!("MULTI; {refused}")), Step::Reply(Reply::Error(_))));
         assert_error(send(&mut transaction, &SHARDED, "SET a 1; EXEC"), "EXECABORT");
@@ -205,9 +204,8 @@ fn repeating_a_relocated_watch_does_not_hide_the_changes_in_between() {
 #[test]
 fn flushall_goes_to_the_coordinator_from_every_database() {
     let pinned = Routing { is_from_client_port: true, ..PINNED };
-    for routing in [COORDINATED, pinned] {
+    for routing in [COORDINATED, pinned, PINNED] {
         let step = send(&mut Transaction::default(), &routing, "MULTI; FLUSHALL; EXEC");
         assert!(matches!(&step, Step::Await(request, _) if request.to.range().is_none()), "{step:?}");
     }
-    assert_error(send(&mut Transaction::default(), &PINNED, "MULTI; FLUSHALL"), "ERR Command 'flushall' not allowed");
 }

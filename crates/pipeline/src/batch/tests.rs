@@ -396,8 +396,12 @@ fn queue_deletion(batch: &mut Batch, range: RangeId, is_plain: bool, worker: &mu
     use keyval_engine::commands::{Args, Call};
 
     let dictionary = Arc::new(founded(Spread::Always));
-    let client =
-        ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
+    let client = ClientOptions {
+        protocol: Protocol::Resp2,
+        database: Database::ZERO,
+        is_on_client_port: true,
+        replica_reads: false,
+    };
     let access = Access::raw(Precedence::Signal, range, None, true);
     let shard = ShardId::starting_at(range);
     let now = Instant(0);

@@ -92,8 +92,9 @@ impl Session {
         for arguments in commands {
             resp::encode(&Reply::Array(arguments.into_iter().map(Reply::Bulk).collect()), Protocol::Resp2, &mut input);
         }
-        let forwards = port == PortKind::Plain;
-        let client = ClientOptions { protocol: Protocol::Resp3, replica_reads: forwards, database, forwards };
+        let is_on_client_port = port == PortKind::Plain;
+        let client =
+            ClientOptions { protocol: Protocol::Resp3, replica_reads: is_on_client_port, database, is_on_client_port };
         let (pipeline, state) = (Pipeline::new(ordering), ConnectionState::new(id, false));
         let (transaction, parser) = (Transaction::default(), Parser::new(Limits::CLIENT));
         Self {
@@ -196,7 +197,7 @@ impl Session {
         }
         match self.for_several_ranges(spec, &arguments, node) {
             Some(request) if request.spans_shard => return self.add_request(request, node),
-            Some(request) if spec.name == "mget" && self.client.forwards => {
+            Some(request) if spec.name == "mget" && self.client.is_on_client_port => {
                 return self.pipeline.batch.add_to_series(protocol, request);
             }
             _ => {}
@@ -218,7 +219,7 @@ impl Session {
         let routing = Routing {
             layout: node.layout,
             dictionary: node.dictionary.as_deref(),
-            is_from_client_port: self.client.forwards,
+            is_from_client_port: self.client.is_on_client_port,
         };
         let (batch, protocol) = (&mut self.pipeline.batch, self.client.protocol);
         match self.transaction.step(spec, arguments, &routing) {
@@ -249,7 +250,9 @@ impl Session {
     }
 
     fn address(&self, request: RangeRequest, node: &Dispatch) -> RangeRequest {
-        let Some(dictionary) = node.dictionary.as_deref().filter(|_| self.client.forwards) else { return request };
+        let Some(dictionary) = node.dictionary.as_deref().filter(|_| self.client.is_on_client_port) else {
+            return request;
+        };
         let shards = Shards { dictionary, database: self.client.database, confinement: &node.confinement };
         shards.address(request, self.pipeline.batch.open_shard())
     }

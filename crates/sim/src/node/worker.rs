@@ -253,7 +253,7 @@ impl Node {
             }
             PipelineStep::Submit(requests) => {
                 self.routes.routed += 1;
-                let is_from_client_port = session.client.forwards;
+                let is_from_client_port = session.client.is_on_client_port;
                 let reads_here = session.client.replica_reads;
                 self.post(NodeInput::Router(router::Input::Submit {
                     ticket: id,
@@ -353,7 +353,7 @@ impl Node {
         let assumed = Layout::assumed(self.setup.settings.ranges.into(), false, client.database);
         let dictionary = self.known().map(|known| planning_dictionary(&known.dictionary, of_batch).clone());
         let layout = dictionary.as_ref().map_or(assumed, |dictionary| Layout::of(dictionary, client.database));
-        let door = if client.forwards { PortKind::Plain } else { PortKind::Cluster };
+        let door = if client.is_on_client_port { PortKind::Plain } else { PortKind::Cluster };
         let view =
             View { me: Arc::new(me), published: self.known().cloned(), door, now, clients: Vec::new(), facts: None };
         Dispatch { view, layout, dictionary, confinement: self.confinement.clone() }

@@ -117,8 +117,8 @@ impl Connection {
         self.endpoint.kind()
     }
 
-    /// Whether the connection takes any keys, and answers none with `MOVED`.
-    pub fn forwards(&self) -> bool {
+    /// The client port takes any keys, and answers none with `MOVED`.
+    pub fn is_on_client_port(&self) -> bool {
         self.endpoint == Endpoint::Client
     }
 
@@ -141,7 +141,7 @@ impl Connection {
     pub fn accepts_replica_reads(&self) -> bool {
         // A client with `CLIENT TRACKING` reads from the head. A write that began before the key was tracked sends no invalidation,
         // and another replica may not have that write yet.
-        (self.forwards() || self.state.readonly) && self.state.tracking.is_none()
+        (self.is_on_client_port() || self.state.readonly) && self.state.tracking.is_none()
     }
 
     pub(super) fn view(&self, node: &Node, spec: &Spec) -> View {
@@ -165,7 +165,7 @@ impl Connection {
 
     /// The ranges that a command may cover, as of the last [`Connection::update_coverage`].
     pub(super) fn reach(&self) -> Reach<'_> {
-        if self.forwards() { Reach::Mesh } else { self.coverage.reach() }
+        if self.is_on_client_port() { Reach::Mesh } else { self.coverage.reach() }
     }
 
     /// Like [`Connection::reach`], for a command on all keys.
@@ -179,8 +179,8 @@ impl Connection {
         self.coverage.ranges.clone()
     }
 
-    /// The ranges whose keys a script of those ports sees in `SCAN` and its like. None for all.
-    pub(super) fn ranges_of_scripts(&mut self, node: &Node) -> Option<Arc<Vec<RangeId>>> {
+    /// The ranges whose keys a script or transaction of those ports sees in `SCAN` and its like. None for all.
+    pub(super) fn visible_ranges(&mut self, node: &Node) -> Option<Arc<Vec<RangeId>>> {
         Some(self.own_ranges(node)).filter(|_| !self.coverage.has_all_ranges)
     }
 
@@ -207,13 +207,13 @@ impl Connection {
 
     /// What sends requests to whole shards. None on the cluster port, and while the node is joining.
     pub(super) fn shards<'a>(&'a self, node: &'a Node) -> Option<Shards<'a>> {
-        let dictionary = self.dictionary().filter(|_| self.forwards())?;
+        let dictionary = self.dictionary().filter(|_| self.is_on_client_port())?;
         Some(Shards { dictionary, database: self.database(), confinement: &node.scripts.confinement })
     }
 
     /// Whether a script is expected to use only the keys of its range, or of a packed mesh's shard.
     pub(super) fn is_confined(&self, node: &Node, script: Args<'_>, locator: Locator<'_>) -> bool {
-        if !self.forwards() {
+        if !self.is_on_client_port() {
             return keyval_dispatch::scripting::is_confined_on_cluster_port(script);
         }
         locator.is_packed() || node.scripts.confinement.is_confined(script, locator)
@@ -251,15 +251,15 @@ impl Connection {
             protocol: self.protocol(),
             replica_reads: self.accepts_replica_reads(),
             database: self.database(),
-            forwards: self.forwards(),
+            is_on_client_port: self.is_on_client_port(),
         }
     }
 
     /// The order of the connection's commands. Cluster clients order nothing across slots themselves.
     pub(super) fn ordering(&self, node: &Node) -> Ordering {
         match node.settings.client.ordering {
-            keyval_settings::Ordering::Causal if self.forwards() => Ordering::Causal,
-            keyval_settings::Ordering::Strict if self.forwards() => Ordering::Strict,
+            keyval_settings::Ordering::Causal if self.is_on_client_port() => Ordering::Causal,
+            keyval_settings::Ordering::Strict if self.is_on_client_port() => Ordering::Strict,
             _ => Ordering::Slot,
         }
     }

@@ -65,7 +65,7 @@ impl Core {
         self.statistics.end_command(Some(&reply));
         self.output.prepare(&self.worker);
         // The clients of the client port know nothing of slots.
-        let needs_advice = self.connection.forwards() && ErrorCode::of(&reply) == Some(ErrorCode::CrossSlot);
+        let needs_advice = self.connection.is_on_client_port() && ErrorCode::of(&reply) == Some(ErrorCode::CrossSlot);
         let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
         let protocol = self.connection.protocol();
         self.pipeline

@@ -51,7 +51,7 @@ impl Session {
         self.core.connection.follow_handshake(spec, &arguments[0]);
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
         let is_misplaced = || self.transaction.is_open() && spec.flags.has(Flags::NO_MULTI);
-        if !self.core.connection.forwards()
+        if !self.core.connection.is_on_client_port()
             && !is_misplaced()
             && let Some(refusal) = redirects::refusal(&self.core, spec, &arguments)
         {

@@ -194,7 +194,7 @@ fn range_of_transaction(core: &Core, transaction: &Transaction) -> Option<RangeI
     let routing = Routing {
         layout: planner.layout,
         dictionary: core.connection.dictionary(),
-        is_from_client_port: core.connection.forwards(),
+        is_from_client_port: core.connection.is_on_client_port(),
     };
     if is_one_shard(core) && !transaction.commands().any(|(_, queued)| may_be_oversized(queued)) {
         return transaction.range(&routing).or(locator.ranges().next());

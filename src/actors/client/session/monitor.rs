@@ -18,7 +18,7 @@ impl Listening {
         if std::mem::replace(&mut core.connection.state.is_monitor, true) {
             return;
         }
-        let sees_mesh = core.connection.forwards() && core.connection.published.is_some();
+        let sees_mesh = core.connection.is_on_client_port() && core.connection.published.is_some();
         let now = core.node.now().instant;
         let scope = if sees_mesh { Scope::Mesh } else { Scope::Node };
         self.register(core);

@@ -20,7 +20,7 @@ pub(super) fn is_for_series(core: &Core, spec: &Spec, arguments: &[Bytes]) -> bo
     let locator = is_multi_key(spec).then(|| core.connection.planner(&core.node).locator());
     let Some(locator) = locator.filter(|locator| !locator.is_pinned()) else { return false };
     let mut ranges = keys(spec, arguments).map(|key| locator.range_of(key));
-    core.connection.forwards()
+    core.connection.is_on_client_port()
         && (core.pipeline.batch.has_open_series()
             || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))
 }

@@ -88,7 +88,7 @@ impl Session {
             is_mesh_wide(spec) && !self.transaction.is_open()
         };
         if !is_needed
-            || !self.core.connection.forwards()
+            || !self.core.connection.is_on_client_port()
             || self.core.node.settings.client.list_scope == ReportScope::Node
         {
             return Some(arguments);

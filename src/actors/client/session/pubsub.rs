@@ -194,7 +194,7 @@ impl Listening {
             if core.connection.endpoint == Endpoint::Replica {
                 core.node.pubsub.with(|broker, _| broker.add_replica_client(core.client.id));
             }
-            if !core.connection.forwards() && !core.node.settings.cluster.all_keyspace_events {
+            if !core.connection.is_on_client_port() && !core.node.settings.cluster.all_keyspace_events {
                 let ranges = core.connection.own_ranges(&core.node);
                 core.node.pubsub.with(|broker, _| broker.limit_to_own_slots(core.client.id, ranges));
             }
@@ -285,7 +285,8 @@ fn is_subscription_next(core: &Core, login: &Login, input: &Input) -> bool {
     }
     let arguments: CommandArgsVec = next.into_iter().map(Bytes::copy_from_slice).collect();
     let is_change = |spec: &Spec| matches!(spec.work, Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_)));
-    let is_taken = |spec: &Spec| core.connection.forwards() || redirects::refusal(core, spec, &arguments).is_none();
+    let is_taken =
+        |spec: &Spec| core.connection.is_on_client_port() || redirects::refusal(core, spec, &arguments).is_none();
     admit(state, &arguments).is_ok_and(|spec| is_change(spec) && is_taken(spec))
         && login.allows_channels(&arguments, state.database)
 }
@@ -295,7 +296,7 @@ fn publish(core: &mut Core, is_sharded: bool, arguments: CommandArgsVec, context
         let publication = Publication { is_sharded, channel: arguments[1].clone(), message: arguments[2].clone() };
         let receivers = core.node.pubsub.with(|broker, effects| {
             let in_mesh = broker.publish(publication, effects);
-            if core.connection.forwards() {
+            if core.connection.is_on_client_port() {
                 in_mesh
             } else {
                 broker.receivers_in(scope(core), is_sharded, &arguments[1])

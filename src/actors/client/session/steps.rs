@@ -60,9 +60,9 @@ impl Core {
         if self.connection.state.no_touch {
             requests.iter_mut().for_each(|request| request.is_no_touch = true);
         }
-        if !self.connection.forwards() {
-            for script in requests.iter_mut().filter(|request| may_escape(&request.words)) {
-                script.visible_ranges = self.connection.ranges_of_scripts(&self.node);
+        if !self.connection.is_on_client_port() {
+            for request in requests.iter_mut().filter(|it| it.to.range().is_none() || may_escape(&it.words)) {
+                request.visible_ranges = self.connection.visible_ranges(&self.node);
             }
         }
         self.worker.routed.add(requests.len(), 0);
@@ -70,7 +70,7 @@ impl Core {
             session: self.address.clone(),
             client: self.client.id,
             requests,
-            is_from_client_port: self.connection.forwards(),
+            is_from_client_port: self.connection.is_on_client_port(),
             accepts_replica_reads: self.connection.accepts_replica_reads(),
         };
         // `deliver` ignores the mailbox capacity, but each of at most `client.max_clients` clients has one batch in flight.

@@ -18,7 +18,7 @@ impl Session {
         let routing = Routing {
             layout,
             dictionary: self.core.connection.dictionary(),
-            is_from_client_port: self.core.connection.forwards(),
+            is_from_client_port: self.core.connection.is_on_client_port(),
         };
         let protocol = self.core.connection.protocol();
         match self.transaction.step(spec, arguments, &routing) {

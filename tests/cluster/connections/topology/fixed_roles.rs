@@ -58,8 +58,7 @@ impl Observer {
         let closed =
             nodes.iter().find(|it| Some(&it.client) == stopping.as_ref() && TcpStream::connect(&it.client).is_err());
         for node in &nodes {
-            check_roles(&node.cluster, "master", &nodes);
-            check_roles(&replica_port(node), "slave", &nodes);
+            check_roles(node, &nodes);
             closed.into_iter().for_each(|closed| check_not_named(node, closed));
         }
         self.closed_rounds.fetch_add(closed.iter().count(), Ordering::SeqCst);
@@ -67,7 +66,13 @@ impl Observer {
     }
 }
 
-fn check_roles(address: &str, role: &str, nodes: &[Node]) {
+/// Checks the roles of a node's ports, and those that it reports for all `nodes`.
+pub fn check_roles(node: &Node, nodes: &[Node]) {
+    check_endpoint(&node.cluster, "master", nodes);
+    check_endpoint(&replica_port(node), "slave", nodes);
+}
+
+fn check_endpoint(address: &str, role: &str, nodes: &[Node]) {
     let Some([own_role, slots, lines]) = try_all(address, ["ROLE", "CLUSTER SLOTS", "CLUSTER NODES"]) else { return };
     assert!(show(own_role.clone()).starts_with(&format!("[{role} ")), "{address}: {own_role:?}");
     // A node that is joining has no map.

@@ -23,8 +23,8 @@ pub struct ClientOptions {
     pub protocol: Protocol,
     /// The database that the client has selected.
     pub database: Database,
-    /// Whether the client is on the client port. Its commands may then use all ranges of a shard together.
-    pub forwards: bool,
+    /// On the client port, a command may use all ranges of a shard together.
+    pub is_on_client_port: bool,
     /// Whether the client accepts a read from a replica that is not the head.
     pub replica_reads: bool,
 }

@@ -65,7 +65,7 @@ impl Router {
                 continue;
             }
             let ids = (RETRY_TICKET, list.session);
-            let options = (list.client.forwards, false);
+            let options = (list.client.is_on_client_port, false);
             self.on_submit(now, ids, requests, options, Some(Retried { list, indexes }), effects);
         }
         true
@@ -107,7 +107,7 @@ impl RawCommands {
         let is_in_doubt = |command: &RawCommand| command.reply.is_none() && command.number.is_some();
         let doubted = self.commands[..last_answered].iter().position(is_in_doubt);
         let has_recalled = std::mem::take(&mut self.is_recalling);
-        match doubted.filter(|_| self.client.forwards && !planted::is(Bug::ReadBeforeResend)) {
+        match doubted.filter(|_| self.client.is_on_client_port && !planted::is(Bug::ReadBeforeResend)) {
             Some(_) if !has_recalled => {
                 self.is_recalling = true;
                 let recalled = self.commands[..last_answered].iter().enumerate().filter(|(_, it)| is_in_doubt(it));
@@ -129,7 +129,7 @@ impl RawCommands {
         let mut unanswered = self.commands.iter().enumerate().filter(|(_, command)| command.reply.is_none()).peekable();
         let Some(first) = unanswered.peek().map(|(_, command)| command.range) else { return Default::default() };
         // The cluster port promises no order across ranges.
-        let spans_shard = self.client.forwards && self.dictionary.shard_with(self.shard).ranges().len() > 1;
+        let spans_shard = self.client.is_on_client_port && self.dictionary.shard_with(self.shard).ranges().len() > 1;
         let home = spans_shard.then_some(first);
         let is_sharded = |range: RangeId| usize::from(range.0) < self.dictionary.sharded_ranges();
         let is_alike = |range: RangeId| home.is_none_or(|home| home == range || is_sharded(home) && is_sharded(range));

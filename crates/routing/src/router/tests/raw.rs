@@ -12,8 +12,12 @@ use super::*;
 use crate::router::raw::ClientOptions;
 use crate::router::raw::{RawCommands, RawReply};
 
-const CLIENT: ClientOptions =
-    ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
+const CLIENT: ClientOptions = ClientOptions {
+    protocol: Protocol::Resp2,
+    database: Database::ZERO,
+    is_on_client_port: true,
+    replica_reads: false,
+};
 
 const IN_DOUBT: Option<Attempt> = Some(Attempt::InDoubt(Generation(1)));
 

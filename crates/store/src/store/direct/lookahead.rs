@@ -63,7 +63,7 @@ impl<'a> Lookahead<'a> {
     /// incomplete, is no data command, or needs more than one shard.
     #[inline]
     pub fn push(&mut self, input: &'a [u8], store: &Store, client: ClientOptions) -> Option<usize> {
-        let locator = store.locator_for(client.database, client.forwards)?;
+        let locator = store.locator_for(client.database, client.is_on_client_port)?;
         let first = self.arguments.len();
         let length = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments)?;
         let call = Call::new(Args(&self.arguments[first..]))?;
@@ -152,7 +152,7 @@ impl<'a> Lookahead<'a> {
 /// at this head, so the run's cursors are the client's.
 #[inline(never)]
 fn locate_database(call: Call<'_>, store: &Store, client: ClientOptions) -> Option<KeyLocation> {
-    let locator = store.locator_for(client.database, client.forwards)?;
+    let locator = store.locator_for(client.database, client.is_on_client_port)?;
     let ids = locator.map().ids();
     let is_short = |scan: Scan<'_>| scan.count <= MAX_SCAN_COUNT && scan.cursor >> CURSOR_BITS < ids.len() as u64;
     let qualifies = match call.command.name {
@@ -164,6 +164,6 @@ fn locate_database(call: Call<'_>, store: &Store, client: ClientOptions) -> Opti
     let range = RangeId(ids.start);
     let following = ids.end.checked_sub(ids.start + 1)?;
     // The reply reflects all writes, and a direct read cannot wait for them.
-    let may_run = qualifies && client.forwards && is_one_run && store.is_head(range) && store.is_clean(range);
+    let may_run = qualifies && client.is_on_client_port && is_one_run && store.is_head(range) && store.is_clean(range);
     may_run.then(|| KeyLocation { range, spans_shard: following > 0, following, ..KeyLocation::default() })
 }

@@ -79,7 +79,7 @@ impl<'a> TransactionLookahead<'a> {
 
     /// Reads up to `limit` transactions, as long as they qualify for direct execution on `store`, and prefetches their first keys.
     pub fn fill(&mut self, mut input: &'a [u8], store: &Store, client: ClientOptions, limit: usize) {
-        let Some(locator) = store.locator_for(client.database, client.forwards) else { return };
+        let Some(locator) = store.locator_for(client.database, client.is_on_client_port) else { return };
         while self.transactions.len() < limit.min(PREFETCH_GROUP)
             && let Some((transaction, way)) = self.read(input, store, locator)
         {

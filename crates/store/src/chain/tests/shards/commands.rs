@@ -57,7 +57,8 @@ impl TestMesh {
         let store = &mut self.nodes.get_mut(&A).unwrap().store;
         let mut lookahead = Lookahead::default();
         let protocol = keyval_resp::Protocol::Resp2;
-        let options = ClientOptions { protocol, database: Database::ZERO, forwards: true, replica_reads: false };
+        let options =
+            ClientOptions { protocol, database: Database::ZERO, is_on_client_port: true, replica_reads: false };
         lookahead.push(&input, store, options);
         let client = Client { replica_reads: false, ticket, place: 0, id: None };
         let execution = lookahead
