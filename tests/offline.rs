@@ -6,3 +6,4 @@ mod formats;
 mod regress;
 mod repository;
 mod scenarios;
+mod wide;

@@ -15,13 +15,18 @@ use std::{io, thread};
 
 use keyval_os::allocator::{self, Usage};
 use keyval_os::cgroup;
+use keyval_settings::Container;
 
+use crate::actors::host_limit::Postponement;
 use crate::actors::plain_size::Recorder;
 use crate::actors::state::node::Node;
 use crate::actors::state::resident::Verdict;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const INTERVAL_IN_CONTAINER: Duration = Duration::from_millis(200);
+const INTERVAL_NEAR_LIMIT: Duration = Duration::from_millis(200);
+
+/// No node grows by this much within [`INTERVAL`].
+const NEAR_BYTES: usize = 4 << 30;
 
 /// Memory becomes tight at this percentage of the container's limit, and stays so down to the next.
 const TIGHT_PERCENT: usize = 85;
@@ -73,14 +78,16 @@ pub fn spawn(node: Arc<Node>, cgroup: Option<cgroup::Watch>) -> io::Result<()> {
 }
 
 /// Follows the container's limit, which Kubernetes and systemd can change while the node runs.
-fn follow_container(node: &Node, cgroup: &mut cgroup::Watch) {
+fn follow_container(node: &Node, cgroup: &mut cgroup::Watch, postponement: &mut Postponement) {
     let Some(limit) = cgroup.poll() else { return };
-    if !node.settings.follow_container(limit, cgroup.nodes) {
+    let host = cgroup.host.map(|bytes| Container::of_host(bytes, cgroup.nodes));
+    let host = host.filter(|host| postponement.has_ended(node, host));
+    if !node.settings.follow_container(limit, cgroup.nodes, host) {
         return;
     }
-    node.clients.buffers.queries.set_limit(node.settings.client.memory_limit);
+    node.clients.buffers.budget.set_limit(node.settings.client.memory_limit);
     let derived = node.settings.derived_limits().map(|derived| format!("; {derived}"));
-    tracing::info!("the container's memory limit has changed{}", derived.unwrap_or_default());
+    tracing::info!("the node's memory limit has changed{}", derived.unwrap_or_default());
     if let Some(warning) = node.effective_settings().memory_warning() {
         tracing::warn!("{}; {}", warning.what, warning.advice);
     }
@@ -91,15 +98,15 @@ fn run(node: &Node, mut cgroup: Option<cgroup::Watch>) -> ! {
     state.guard.get_or_init(thread::current);
     let mut guard = Guard::default();
     let mut plain_size = Recorder::new(&node.settings.node.data_dir);
+    let mut postponement = Postponement::default();
     let mut next_file_access = node.now().instant;
     loop {
         if node.now().instant >= next_file_access {
             next_file_access = node.now().instant + INTERVAL;
-            cgroup.iter_mut().for_each(|cgroup| follow_container(node, cgroup));
+            cgroup.iter_mut().for_each(|cgroup| follow_container(node, cgroup, &mut postponement));
             plain_size.update(node);
         }
         let share = node.settings.container_share();
-        let interval = if share.is_some() { INTERVAL_IN_CONTAINER } else { INTERVAL };
         guard.container_limit = share.filter(|_| node.published().is_some());
         let is_purge_requested = state.take_purge_request();
         let is_defragmenting = state.is_defragmenting();
@@ -110,14 +117,20 @@ fn run(node: &Node, mut cgroup: Option<cgroup::Watch>) -> ! {
         let usage = allocator::usage();
         let resident = allocator::anonymous_resident_bytes();
         let data = node.sum(|stats| &stats.held) as usize;
+        if !guard.verdict.is_near_limit {
+            state.at_last_count.store(resident, Ordering::Relaxed);
+        }
         let resident_at_count = state.at_last_count.load(Ordering::Relaxed);
         let last_pass = guard.verdict.pass;
         guard.review(Measurement { usage, resident, data, resident_at_count, is_defragmenting, is_purge_requested });
         if guard.verdict.pass != last_pass {
             state.defragmenting.store(node.workers, Ordering::Release);
         }
+        guard.verdict.is_near_limit = share.is_some_and(|share| share / 100 * RELAXED_PERCENT < resident + NEAR_BYTES);
         state.publish(guard.verdict);
-        thread::park_timeout(interval);
+        let free = guard.level(RELAXED_PERCENT).unwrap_or(0).saturating_sub(resident);
+        node.clients.buffers.budget.set_spare(node.settings.spare_for_commands(free));
+        thread::park_timeout(if guard.verdict.is_near_limit { INTERVAL_NEAR_LIMIT } else { INTERVAL });
     }
 }
 

@@ -39,6 +39,7 @@ mod client;
 mod console;
 pub(crate) mod control;
 mod drained;
+mod host_limit;
 mod memory_guard;
 mod peer;
 mod plain_size;

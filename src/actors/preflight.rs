@@ -19,6 +19,7 @@ use crate::actors::archive::directory;
 use crate::actors::client::acl_actions;
 use crate::actors::control::recovery;
 use crate::actors::drained;
+use crate::actors::host_limit;
 use crate::actors::plain_size;
 use crate::actors::rejoin;
 use crate::actors::shared_data_dir;
@@ -87,6 +88,7 @@ pub fn reconcile(settings: &mut Settings, journal: &Journal) -> Result<(), Strin
     let dictionary = recovery::committed_dictionary(&journal.recover().map_err(|error| error.to_string())?)?;
     if let Some(dictionary) = &dictionary {
         check_feature_level(dictionary.feature_level())?;
+        host_limit::postpone(settings, dictionary);
         plain_size::check(settings, dictionary)?;
         check_first_memory_limit(settings, dictionary)?;
     }

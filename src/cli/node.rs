@@ -122,7 +122,10 @@ fn log_memory_limits(settings: &Settings) {
 
 impl Arguments {
     fn container(&self) -> Option<Container> {
-        cgroup::memory_limit(&self.cgroup_root).map(|limit| Container::new(limit, self.nodes_in_cgroup))
+        match cgroup::memory_limit(&self.cgroup_root) {
+            Some(limit) => Some(Container::new(limit, self.nodes_in_cgroup)),
+            None => cgroup::host_memory(&self.cgroup_root).map(|bytes| Container::of_host(bytes, self.nodes_in_cgroup)),
+        }
     }
 
     fn sources(&self) -> Sources {

@@ -21,6 +21,8 @@ mod security;
 mod support;
 mod test_tools;
 mod upgrades;
+#[path = "../wide/mod.rs"]
+mod wide;
 
 #[path = "../../examples/leader.rs"]
 #[allow(dead_code, reason = "the example has a main of its own")]

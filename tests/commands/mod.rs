@@ -4,6 +4,7 @@
 //! same. Those under `ours` are recorded from keyval, for what both lack or do differently. `UPDATE_GOLDENFILES=1` records all again.
 //! tests/differential covers the data commands at random.
 
+mod meter;
 mod reference;
 #[path = "../differential/resp.rs"]
 #[allow(dead_code, reason = "shared with the differential test")]

@@ -44,8 +44,8 @@ fn parameters_have_the_defaults_and_take_the_values_of_valkey() {
     let mut ours = mesh.connect(0);
     let mut compare = |line: String| assert_eq!(ours.call(&line), valkey.connection.call(&line), "{line}");
     for (name, values) in CASES {
-        // The default of `maxclients` depends on the open file limit, and this Valkey was started with another `hz`.
-        if !["maxclients", "hz"].contains(name) {
+        // The first two defaults depend on the host, and this Valkey was started with another `hz`.
+        if !["maxclients", "maxmemory", "hz"].contains(name) {
             compare(format!("CONFIG GET {name}"));
         }
         for value in values.split(' ') {

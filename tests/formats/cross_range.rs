@@ -174,15 +174,7 @@ fn a_fetch_and_checked_commands_keep_their_bytes() {
         groups: None,
     };
     let scripting = &|| Scripting::on_worker(Arc::default(), None, false);
-    let job = Job {
-        layout,
-        now: Now::default(),
-        seed: 1,
-        limits: ScriptLimits::default(),
-        max_reply_bytes: usize::MAX,
-        clock: None,
-        scripting,
-    };
+    let job = Job { layout, now: Now::default(), seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
     let (division, finished) =
         copies.run(&requests, &job, |_| Some(ShardId::starting_at(RangeId(0)))).expect("it uses its declared key");
     assert_eq!(finished[0].reply, Reply::Integer(1));

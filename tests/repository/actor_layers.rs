@@ -18,6 +18,7 @@ const LAYERS: &[&str] = &[
     "rejoin",
     "shared_data_dir",
     "plain_size",
+    "host_limit",
     "preflight",
     "memory_guard",
     "process",

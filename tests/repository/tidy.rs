@@ -17,8 +17,9 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates under `crates/` that are not pure logic. All others use no clock, socket, thread or unordered map.
-const NOT_PURE: &[&str] =
-    &["bench", "chaos", "client", "faults", "lab", "local", "os", "settings", "storage", "tls", "tools", "types"];
+const NOT_PURE: &[&str] = &[
+    "bench", "chaos", "client", "faults", "lab", "local", "meter", "os", "settings", "storage", "tls", "tools", "types",
+];
 
 /// Crates of plain data.
 const PLAIN_DATA: &[&str] = &["crates/types", "src/messages"];

@@ -47,6 +47,9 @@ pub trait Host {
         Ok(())
     }
 
+    /// Learns the bytes of the Lua heap, before each call and pause, and at the end.
+    fn note_heap(&mut self, _bytes: usize) {}
+
     /// Whether the script's user may run a command. None if there is no such command.
     fn is_allowed(&self, args: &[&[u8]]) -> Option<bool>;
 

@@ -148,6 +148,7 @@ impl Vm {
             };
             vm.call(&runner, code, invocation, host)?
         });
+        host.note_heap(self.lua.used_memory());
         // A stopped function may have left the variables of its library half updated.
         if let (Err(Error::Stopped(_)), Program::Function { library, .. }) = (&result, invocation.program)
             && let Some(compiled) = self.libraries.get_mut(&library.sha)
@@ -223,7 +224,10 @@ impl Vm {
         state.meter.allow_bytes(inputs.map(|input| STRING_OVERHEAD_BYTES + input.len()).sum())?;
         self.lua.scope(|scope| {
             let (serve, keys, arguments) = self.without_memory_limit(|| {
-                let serve = scope.create_function_mut(|_, executes| state.exchange.serve(host, &state.meter, executes));
+                let serve = scope.create_function_mut(|lua, executes| {
+                    host.note_heap(lua.used_memory());
+                    state.exchange.serve(host, &state.meter, executes)
+                });
                 Ok((serve?, self.strings(invocation.keys)?, self.strings(invocation.arguments)?))
             })?;
             state.meter.pause.replace(Some(serve.clone()));

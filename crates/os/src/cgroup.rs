@@ -9,9 +9,16 @@ use std::{fs, io};
 /// Version 1 shows "no limit" as the largest number of whole pages, which depends on the page size.
 const UNLIMITED: u64 = 1 << 60;
 
-/// The limit in bytes, if there is one. `root` is the directory that holds `proc` and `sys`, which is `/` outside tests.
+/// The limit in bytes, if there is one below the host's memory. `root` is the directory that holds `proc` and `sys`, which is `/` outside tests.
 pub fn memory_limit(root: &Path) -> Option<u64> {
     Watch::new(root, 1).read().ok()?
+}
+
+/// The memory of the host in bytes. None on systems without `/proc`.
+pub fn host_memory(root: &Path) -> Option<u64> {
+    let text = fs::read_to_string(root.join("proc/meminfo")).ok()?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    Some(total.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
 }
 
 /// Follows the limit of a running process.
@@ -20,13 +27,15 @@ pub struct Watch {
     root: PathBuf,
     /// The nodes that share the limit.
     pub nodes: usize,
+    /// See [`host_memory`].
+    pub host: Option<u64>,
     last: Option<Option<u64>>,
 }
 
 impl Watch {
     /// `root` is as for [`memory_limit`].
     pub fn new(root: &Path, nodes: usize) -> Self {
-        Self { root: root.into(), nodes, last: None }
+        Self { root: root.into(), nodes, host: host_memory(root), last: None }
     }
 
     /// The limit, or that there is none, if the last call has read the same. So neither a failure to read,
@@ -44,7 +53,7 @@ impl Watch {
                 limits.extend(mount.version.limit(&directory)?);
             }
         }
-        Ok(limits.into_iter().min())
+        Ok(limits.into_iter().min().filter(|limit| self.host.is_none_or(|host| *limit < host)))
     }
 }
 

@@ -11,8 +11,6 @@ pub struct OwnLimits {
     pub park: Duration,
     /// One worker's share of `memory.max`, in bytes. `usize::MAX` is no limit.
     pub worker_memory: usize,
-    /// `client.memory_limit`, in bytes.
-    pub client_memory: usize,
     /// The limits of scripts.
     pub scripts: ScriptLimits,
 }

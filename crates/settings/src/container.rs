@@ -1,4 +1,4 @@
-//! Fits a node into its container: derives the memory limits that no source has set, and reports settings that do not fit.
+//! Fits a node into its container, or else its host: derives the memory limits that no source has set, and reports settings that do not fit.
 
 use keyval_messages::ownership::Role;
 
@@ -14,13 +14,14 @@ pub(super) const DERIVED_KEYS: [&str; 3] = [MAX, CLIENTS, SCRIPTS];
 
 const MIN_CLIENT_BYTES: usize = 16 * MIB;
 
-/// The memory limit of the control group that a node runs in.
+/// The memory limit of the control group that a node runs in. Without one, the host stands in for the container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
     /// The limit for all nodes together, in bytes.
     limit: usize,
     /// The nodes that share the limit equally. At least 1.
     nodes: usize,
+    is_host: bool,
     /// The keys whose values follow from the limit.
     derived: Vec<&'static str>,
 }
@@ -28,7 +29,17 @@ pub struct Container {
 impl Container {
     /// A limit of so many bytes, which `nodes` nodes share.
     pub fn new(limit: u64, nodes: usize) -> Self {
-        Self { limit: usize::try_from(limit).unwrap_or(usize::MAX), nodes: nodes.max(1), derived: Vec::new() }
+        Self {
+            limit: usize::try_from(limit).unwrap_or(usize::MAX),
+            nodes: nodes.max(1),
+            is_host: false,
+            derived: Vec::new(),
+        }
+    }
+
+    /// The same for all memory of a host.
+    pub fn of_host(bytes: u64, nodes: usize) -> Self {
+        Self { is_host: true, ..Self::new(bytes, nodes) }
     }
 
     /// Sets the limits that are not among the `explicit` keys. No buffer gets more than it has outside a container.
@@ -54,7 +65,7 @@ impl Container {
     }
 
     /// The bytes that this node may take.
-    fn share(&self) -> usize {
+    pub fn share(&self) -> usize {
         self.limit / self.nodes
     }
 
@@ -83,9 +94,10 @@ impl Container {
 
     fn describe(&self) -> String {
         let limit = show_size(self.limit / MIB * MIB);
+        let what = if self.is_host { "the host's memory" } else { "the container's memory limit" };
         match self.nodes {
-            1 => format!("the container's memory limit of {limit}"),
-            nodes => format!("this node's share (1/{nodes}) of the container's memory limit of {limit}"),
+            1 => format!("{what} of {limit}"),
+            nodes => format!("this node's share (1/{nodes}) of {what} of {limit}"),
         }
     }
 }
@@ -103,6 +115,18 @@ impl Settings {
     /// The bytes of its container's memory limit that this node may take. None without such a limit.
     pub fn container_share(&self) -> Option<usize> {
         self.container.as_ref().map(Container::share)
+    }
+
+    /// Whether `memory.max` follows from the host's memory.
+    pub fn derives_memory_limit_from_host(&self) -> bool {
+        self.container.as_ref().is_some_and(|it| it.is_host && it.derived.contains(&MAX))
+    }
+
+    /// How much of the container's free memory commands may use beyond `client.memory_limit`, unless that is set. The other half is
+    /// for what a write leaves behind, and for replicas that are fuller.
+    pub fn spare_for_commands(&self, free_bytes: usize) -> usize {
+        let is_derived = self.container.as_ref().is_some_and(|it| it.derived.contains(&CLIENTS));
+        if is_derived { (free_bytes / 2).min(3 * self.client.memory_limit) } else { 0 }
     }
 
     /// Whether `memory.max` follows from the container although no source says "auto".

@@ -133,7 +133,7 @@ fn resident_memory_problem(node: &Node) -> Option<keyval_messages::status::Probl
         code: "memory-overcommitted".into(),
         grave: false,
         what: format!(
-            "{} takes {resident} MiB of its container's {limit} MiB, of which {fragmented} MiB are fragmented",
+            "{} takes {resident} MiB of the {limit} MiB of its container or host, of which {fragmented} MiB are fragmented",
             node.me.name
         ),
         doing: "It frees what it can, and evicts keys or refuses writes rather than grow. Give it more memory, or add a drone."

@@ -3,12 +3,12 @@
 //! Per-connection limits are not enough, because ten thousand connections within them could use any amount of memory.
 //! The largest users are evicted, so clients with short commands and replies are safe. Evicting another client frees its memory only
 //! once its session gets the message, so the client that crosses the limit is evicted itself unless another uses twice as much.
-//! Search queries count toward the same limit, but fail before they reach it.
+//! Commands and search queries count toward the same limit, but fail before they reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use keyval_store::search::QueryMemory;
+use keyval_meter::Budget;
 
 use crate::actors::runtime::sync::lock;
 
@@ -18,7 +18,7 @@ pub const STEP: usize = 16 << 10;
 #[derive(Debug, Default)]
 pub struct ClientMemory {
     usage: Mutex<Usage>,
-    pub queries: Arc<QueryMemory>,
+    pub budget: Arc<Budget>,
 }
 
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ struct Usage {
 
 impl ClientMemory {
     pub fn new(limit: usize) -> Self {
-        Self { usage: Mutex::default(), queries: Arc::new(QueryMemory::new(limit)) }
+        Self { usage: Mutex::default(), budget: Arc::new(Budget::new(limit)) }
     }
 
     /// Sets a client's memory use, and returns the client to evict if the total exceeds `limit`. One eviction is enough, because the
@@ -44,7 +44,7 @@ impl ClientMemory {
             return Some(client);
         }
         self.set(&mut usage, client, bytes);
-        if usage.total + self.queries.bytes() <= limit {
+        if usage.total + self.budget.query_bytes() <= limit {
             return None;
         }
         let (&largest, &largest_bytes) = usage.by_client.iter().max_by_key(|(_, bytes)| **bytes)?;
@@ -62,7 +62,7 @@ impl ClientMemory {
 
     /// The bytes of the buffers and of the queries.
     pub fn bytes(&self) -> usize {
-        self.lock().total + self.queries.bytes()
+        self.lock().total + self.budget.query_bytes()
     }
 
     fn lock(&self) -> MutexGuard<'_, Usage> {
@@ -72,7 +72,7 @@ impl ClientMemory {
     fn set(&self, usage: &mut Usage, client: u64, bytes: usize) {
         let before = if bytes == 0 { usage.by_client.remove(&client) } else { usage.by_client.insert(client, bytes) };
         usage.total = usage.total - before.unwrap_or(0) + bytes;
-        self.queries.set_client_buffers(usage.total);
+        self.budget.set_client_buffers(usage.total);
     }
 }
 

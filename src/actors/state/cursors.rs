@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_dictionary::indexes::StoredIndex;
+use keyval_meter::Reservation;
 use keyval_search::limits::MAX_CURSORS;
 use keyval_search::{Query, Rows, TermStatistics};
-use keyval_store::search::Reservation;
 use keyval_store::search::protocol::QueryText;
 use keyval_types::{Database, Instant};
 

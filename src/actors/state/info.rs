@@ -115,12 +115,7 @@ pub fn reset_stats(node: &Node) {
 }
 
 /// The memory of the host, from `/proc`. Zero on other systems.
-pub static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(|| {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let kib =
-        text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    kib.unwrap_or(0) << 10
-});
+pub static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(|| keyval_os::cgroup::host_memory("/".as_ref()).unwrap_or(0));
 
 /// The memory of the data and the backlogs. They share long values, so their sum can exceed all allocations.
 fn used_bytes(node: &Node, allocated: u64) -> u64 {

@@ -22,7 +22,10 @@ const COMMAND_BYTES: usize = 32;
 const SHARED_BYTES: usize = 48;
 const PAGE_BYTES: usize = 4 << 10;
 
-/// Tells a session that its queue is no longer empty, or has overflowed.
+/// The session counts its queue toward `client.memory_limit` each time that it has grown by this much.
+const REPORTED_BYTES: usize = 64 << 10;
+
+/// Tells a session that its queue is no longer empty, has grown, or has overflowed.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Pushed;
@@ -54,7 +57,9 @@ impl PushQueue {
         if self.has_overflowed() || is_flush && pushes.back() == Some(&push) {
             return;
         }
-        let (was_empty, bytes) = (pushes.is_empty(), self.bytes() + size(&push));
+        let bytes = self.bytes() + size(&push);
+        let needs_session =
+            pushes.is_empty() || bytes > limit || bytes / REPORTED_BYTES != self.bytes() / REPORTED_BYTES;
         if bytes > limit {
             *pushes = VecDeque::new();
             self.bytes.store(OVERFLOWED, Ordering::Release);
@@ -62,9 +67,7 @@ impl PushQueue {
             pushes.push_back(push);
             self.bytes.store(bytes, Ordering::Release);
         }
-        if (was_empty || bytes > limit)
-            && let Some(session) = &*lock(&self.session)
-        {
+        if needs_session && let Some(session) = &*lock(&self.session) {
             deliver(session, Pushed);
         }
     }

@@ -16,6 +16,8 @@ pub struct Verdict {
     pub resident: usize,
     /// Whether the process is close to its container's limit.
     pub is_tight: bool,
+    /// Whether the node could reach its limit soon, so that its memory must be watched closely.
+    pub is_near_limit: bool,
     /// How many bytes of data fit into the container. None outside one.
     pub data_limit: Option<usize>,
     /// The number of the latest pass of defragmentation. Each worker runs each pass once.

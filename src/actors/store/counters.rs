@@ -104,7 +104,7 @@ impl Worker {
         stats.bytes.store(machine.memory() as u64, Ordering::Relaxed);
         stats.dataset.store(machine.dataset() as u64, Ordering::Relaxed);
         stats.held.store(machine.used_bytes() as u64, Ordering::Relaxed);
-        if self.node.settings.container_share().is_some() {
+        if self.node.resident.verdict().is_near_limit {
             self.node.resident.at_last_count.store(anonymous_resident_bytes(), Ordering::Relaxed);
         }
         let compressed = compression::sizes(&machine);

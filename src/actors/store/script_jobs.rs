@@ -42,8 +42,10 @@ impl Worker {
 async fn run(node: Arc<Node>, job: ScriptJob) -> ScriptJob {
     // The job owns this node's only copy of the range's keys, so send it to the thread only after spawning has succeeded.
     let ((start, started), (finish, mut finished)) = (mpsc::channel::<ScriptJob>(), oneshot::channel());
+    let budget = node.clients.buffers.budget.clone();
     let spawned = thread::Builder::new().name("script".into()).stack_size(THREAD_STACK_BYTES).spawn(move || {
         if let Ok(mut job) = started.recv() {
+            keyval_meter::attach(&budget);
             job.run();
             let _ = finish.send(job);
         }

@@ -128,7 +128,8 @@ impl Worker {
         store.allow_script_jobs(script_clock);
         keyval_store::scripts::configure_store(&mut store, node.script_limits(), node.scripts.long_scripts.clone());
         keyval_store::scripts::set_server(&mut store, ScriptServer::for_store(node));
-        keyval_store::search::set_query_memory(&mut store, node.clients.buffers.queries.clone());
+        keyval_meter::attach(&node.clients.buffers.budget);
+        keyval_store::search::set_query_memory(&mut store, node.clients.buffers.budget.clone());
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
         keyval_store::store::upkeep::set_container_limit(&mut store, node.settings.container_share());

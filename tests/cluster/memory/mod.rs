@@ -7,3 +7,4 @@ pub mod limit;
 pub mod memory_cap;
 pub mod plain_bytes;
 pub mod resident;
+pub mod wide_commands;

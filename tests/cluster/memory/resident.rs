@@ -118,7 +118,7 @@ fn a_node_evicts_or_refuses_before_it_outgrows_its_container() {
         });
         assert!(refusal.as_ref().is_some_and(|error| error.contains("OOM")), "{refusal:?}");
         assert!(resident(&mesh, 0) < LIMIT, "{} MiB", resident(&mesh, 0) / MIB);
-        mesh.ctl(0, &["status"]).expect("a status").to_string().contains("of its container's 128 MiB")
+        mesh.ctl(0, &["status"]).expect("a status").to_string().contains("of the 128 MiB of its container")
     });
 
     write_all(client, ["CONFIG SET maxmemory-policy allkeys-lru".to_owned()]);

@@ -2,6 +2,7 @@
 //!
 //! `tests/fixtures/generate-defaults.sh` made the fixtures with release 0.7.0.
 
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -68,6 +69,26 @@ fn a_cache_of_0_2_asks_for_a_limit_before_it_could_evict() {
     mesh.nodes[0].settings.insert("KEYVAL__MEMORY__MAX".into(), "0B".into());
     mesh.restart(0);
     assert_has_every_key(&mesh);
+}
+
+#[test]
+fn an_upgraded_cache_takes_its_hosts_limit_only_once_its_data_fits() {
+    let root = tempfile::tempdir().expect("a folder");
+    let plan =
+        in_container(root.path(), 1 << 40).with("KEYVAL__MEMORY__COMPRESS", "off").with("KEYVAL__MEMORY__MAX", "auto");
+    fs::write(root.path().join("proc/meminfo"), "MemTotal:          32768 kB\n").expect("written");
+    let mut mesh = start("0.4", plan.with("KEYVAL__MEMORY__POLICY", "allkeys-lru"));
+    let marker = mesh.nodes[0].data_dir.join("unlimited");
+    assert_has_every_key(&mesh);
+    until("the node has noted that it has no limit", PATIENCE, || marker.exists());
+    mesh.terminate(0);
+    mesh.ended(0);
+    mesh.restart(0);
+    assert_has_every_key(&mesh);
+    assert_eq!(mesh.info(0, "memory", "maxmemory"), 0);
+    expect(&mut connect(&mesh.nodes[0].client, 0), &[("FLUSHALL", "OK")]);
+    until("the node has its host's limit", PATIENCE, || mesh.info(0, "memory", "maxmemory") == 4 * MIB);
+    assert!(!marker.exists());
 }
 
 /// `reader` has `+@all -@write`, and `writer` has `+@read +@write`.

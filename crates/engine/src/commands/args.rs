@@ -8,6 +8,12 @@ use smallvec::SmallVec;
 use super::CommandError;
 use keyval_resp as resp;
 
+/// About what an argument takes while its command runs, besides its bytes.
+const ARGUMENT_BYTES: usize = 64;
+
+/// A smaller command fits into the meter's free share.
+const MIN_EXEMPT_BYTES: usize = 64 << 10;
+
 /// The arguments of a command. The command's name is at index 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Args<'a>(pub &'a [&'a [u8]]);
@@ -38,6 +44,18 @@ impl Args<'_> {
     #[inline]
     pub fn double(self, index: usize) -> Result<f64, CommandError> {
         resp::parse_double(self.0[index]).ok_or(CommandError::NotAFloat)
+    }
+
+    /// Lets a command hold twice its own size outside the memory budget. Its session has counted the request already.
+    #[inline(always)]
+    pub(super) fn exempt_from_meter(self) {
+        // A short command has its value last, if it has one.
+        if self.len() > 4 || self.last().is_some_and(|value| value.len() > MIN_EXEMPT_BYTES) {
+            let bytes = self.len() * ARGUMENT_BYTES + self.iter().map(|argument| argument.len()).sum::<usize>();
+            if bytes > MIN_EXEMPT_BYTES {
+                keyval_meter::allow(2 * bytes);
+            }
+        }
     }
 
     /// Whether there is an argument at `index` and it equals `name`, in any case.

@@ -126,6 +126,7 @@ pub(super) fn combine<E: From<CommandError>>(
     let mut blocks = string::Blocks::new();
     for (number, block) in operation.apply(&sources, len, MAX_BITOP_BYTES).ok_or_else(too_large)? {
         pace(string::BLOCK_BYTES * sources.len())?;
+        keyval_meter::check().map_err(CommandError::from)?;
         blocks.extend(block.iter().any(|byte| *byte != 0).then_some((number, block)));
     }
     if len == 0 {

@@ -12,6 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef, DataRef, MAX_COPIED_BYTES, RecordKind};
 use keyval_messages::changes::LARGE_CHANGE_BYTES;
+use keyval_meter as meter;
 use keyval_types::RangeId;
 
 pub use self::by_range::RangeChanges;
@@ -26,6 +27,9 @@ use crate::keyspace::{Collection, Element, Entry, Hint, Keyspace, Ledger, earlie
 /// Buffers that grew beyond these sizes are freed instead of reused.
 const MAX_REUSED_BYTES: usize = 64 << 10;
 const MAX_REUSED_CHANGES: usize = 256;
+
+/// The memory meter is asked once for this many changes.
+const CHANGES_PER_CHECK: usize = 16;
 
 /// Replaying a command costs a replica more than applying changes that are longer by less than this.
 const MIN_SAVED_BYTES: usize = 256;
@@ -287,6 +291,10 @@ impl ChangeLog {
 
     /// Undoes the applied changes except for the first `kept`.
     fn undo_after(&mut self, kept: usize, keyspaces: &mut impl Keyspaces) {
+        meter::uninterrupted(|| self.undo_each_after(kept, keyspaces));
+    }
+
+    fn undo_each_after(&mut self, kept: usize, keyspaces: &mut impl Keyspaces) {
         while self.undo.len() > kept
             && let Some(undo) = self.undo.pop()
         {
@@ -331,14 +339,17 @@ impl ChangeLog {
     #[inline(never)]
     fn apply_with_undo(&mut self, keyspaces: &mut impl Keyspaces) {
         while self.undo.len() < self.staged.len() {
+            if is_cut_off(self.undo.len()) {
+                return self.staged.truncate(self.undo.len());
+            }
             let keyspace = keyspaces.keyspace_mut(self.staged[self.undo.len()].range);
-            let Some(undo) = self.next_undo(keyspace) else {
-                self.undo.push(Undo::Keyspace(Box::new(keyspace.take())));
-                continue;
-            };
-            let staged = &self.staged[self.undo.len()];
-            apply_at(keyspace, staged.hint, self.change(staged));
-            self.undo.push(undo);
+            let undo = meter::uninterrupted(|| {
+                let undo = self.next_undo(keyspace)?;
+                let staged = &self.staged[self.undo.len()];
+                apply_at(keyspace, staged.hint, self.change(staged));
+                Some(undo)
+            });
+            self.undo.push(undo.unwrap_or_else(|| Undo::Keyspace(Box::new(keyspace.take()))));
         }
     }
 
@@ -462,7 +473,7 @@ impl ChangeLog {
     #[inline]
     fn stage_element(&mut self, id: CollectionId, subkey: &[u8], action: Action) {
         let key = self.store(&id.to_bytes()).start..self.store(subkey).end;
-        self.staged.push(Staged { key, hint: Hint::default(), action, range: self.range });
+        self.add(Staged { key, hint: Hint::default(), action, range: self.range });
     }
 
     pub(super) fn delete(&mut self, hint: Hint, key: &[u8]) {
@@ -491,7 +502,17 @@ impl ChangeLog {
     #[inline(always)]
     fn stage(&mut self, hint: Hint, key: &[u8], action: Action) {
         let key = self.store(key);
-        self.staged.push(Staged { key, hint, action, range: self.range });
+        self.add(Staged { key, hint, action, range: self.range });
+    }
+
+    /// Adds a change whose key and value are the last of `bytes`.
+    #[inline(always)]
+    fn add(&mut self, staged: Staged) {
+        if is_cut_off(self.staged.len()) {
+            let start = if let Action::Put(_, data, _) = &staged.action { data.start } else { staged.key.start };
+            return self.bytes.truncate(start);
+        }
+        self.staged.push(staged);
     }
 
     #[inline(always)]
@@ -515,6 +536,12 @@ impl ChangeLog {
             Action::Clear => ChangeRef::Clear,
         }
     }
+}
+
+/// Whether the changes from this index on are dropped, because the command holds too much memory and will be rolled back.
+#[inline(always)]
+fn is_cut_off(index: usize) -> bool {
+    index % CHANGES_PER_CHECK == CHANGES_PER_CHECK - 1 && meter::is_exceeded()
 }
 
 #[inline(always)]

@@ -147,27 +147,6 @@ fn scans_deletions_searches_and_digests_keep_no_plain_copies() {
 }
 
 #[test]
-fn a_command_that_would_decompress_too_much_fails_without_effect() {
-    let mut keyspace = compressed();
-    let digest = keyspace.digest();
-    let options = Options { max_decompressed_mib: 1, ..Options::default() };
-    let keys: Vec<String> = (1..=2_000).map(|number| format!("k{number}")).collect();
-    let lines = "LRANGE l 0 -1|LPOP l 1999|HGETALL h|HSCAN h 0 COUNT 5000|SMEMBERS s|SUNIONSTORE u s|SDIFF s none|\
-        ZRANGE z 0 -1 REV|ZPOPMIN z 1999|ZUNIONSTORE u 2 z s|ZRANGESTORE u z 0 -1|XRANGE x - +|SORT l ALPHA|DUMP l|DUMP h|\
-        DUMP z|DUMP x|COPY l m|HRANDFIELD h 1999|SRANDMEMBER s 2000|ZRANDMEMBER z 1999|SPOP s 1999|XINFO STREAM x FULL COUNT 0";
-    let mut accepted = Vec::new();
-    for line in lines.split('|').chain([&format!("MGET {}", keys.join(" "))[..]]) {
-        let mut copy = keyspace.clone();
-        match run_with(options, &mut copy, line) {
-            Reply::Error(text) if text.contains("more than 1 MiB") => assert_eq!(copy.digest(), digest, "{line:.20}"),
-            _ => accepted.push(format!("{line:.20}")),
-        }
-    }
-    assert_eq!(accepted, [""; 0]);
-    assert!(matches!(run_with(options, &mut keyspace, "LRANGE l 0 99"), Reply::Array(values) if values.len() == 100));
-}
-
-#[test]
 fn a_key_that_is_read_often_becomes_plain_and_still_holds_its_value() {
     let mut keyspace = Keyspace::new();
     run(&mut keyspace, &format!("MSET hot {0} cold {0}", record(1, 2_000)));

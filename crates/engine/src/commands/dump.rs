@@ -65,8 +65,11 @@ fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
         return Err(CommandError::other("BUSYKEY Target key name already exists."));
     }
     let ttl: u64 = in_range(args, 2, "ERR Invalid TTL value, must be >= 0")?;
-    let value = rdb::decode_payload(args[3], MAX_RESTORED_BYTES)
-        .map_err(|error| CommandError::other(format!("ERR {error}")))?;
+    let max_bytes = MAX_RESTORED_BYTES.min(keyval_meter::room().max(args[3].len()));
+    let value = rdb::decode_payload(args[3], max_bytes).map_err(|error| match error {
+        rdb::DecodeError::TooLarge if max_bytes < MAX_RESTORED_BYTES => keyval_meter::OutOfMemory.into(),
+        error => CommandError::other(format!("ERR {error}")),
+    })?;
     let unit = if options.is_absolute { Unit::PXAT } else { Unit::PX };
     let expires_ms = (ttl > 0).then(|| unit.positive(ttl as i64, txn.wall_ms(), "restore")).transpose()?;
     let is_live = expires_ms.is_none_or(|expiry| expiry > txn.wall_ms());

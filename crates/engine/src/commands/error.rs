@@ -34,9 +34,9 @@ pub enum CommandError {
     /// The named command got an expiry that is not positive or overflows.
     #[error("ERR invalid expire time in '{0}' command")]
     InvalidExpiry(&'static str),
-    /// The values of a reply exceed this many bytes.
-    #[error("ERR the reply is too long: more than {} MiB of values of one range; ask for fewer keys at a time", .0 >> 20)]
-    ReplyTooLong(usize),
+    /// The command holds more memory than its node has for it.
+    #[error(transparent)]
+    OutOfMemory(#[from] keyval_meter::OutOfMemory),
     /// An error of one command alone.
     #[error("{0}")]
     Other(Cow<'static, str>),

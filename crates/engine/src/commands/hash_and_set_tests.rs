@@ -188,24 +188,6 @@ fn a_negative_count_is_limited() {
 }
 
 #[test]
-fn a_reply_that_repeats_a_large_element_is_limited() {
-    let (mut store, large) = (Store::with_elements(1), "x".repeat(1 << 20));
-    store.run(&format!("HSET h e0 {large}"));
-    store.run(&format!("SADD large {large}"));
-    let fields = " e0".repeat(130);
-    for line in [
-        "SRANDMEMBER large -130",
-        "HRANDFIELD h -130 WITHVALUES",
-        &format!("HMGET h{fields}"),
-        &format!("HGETEX h EX 100 FIELDS 130{fields}"),
-    ] {
-        assert!(store.text(line).starts_with("ERR the reply is too long"), "{line}");
-    }
-    assert_eq!(store.text("HTTL h FIELDS 1 e0"), "-1");
-    assert_eq!(store.run("HRANDFIELD h -130"), ["e0"; 130]);
-}
-
-#[test]
 fn popping_returns_every_member_once() {
     for size in SIZES {
         let (mut store, mut popped) = (Store::with_elements(size), BTreeSet::new());

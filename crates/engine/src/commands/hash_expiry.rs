@@ -8,7 +8,6 @@ use super::args::integer;
 use super::expiry::Unit;
 use super::generic::Conditions;
 use super::hashes::{GROW, HASH, PER_FIELD, READ, WRITE, write_value};
-use super::reply_budget::ReplyBudget;
 use super::{Args, CommandError, DataCommand, DataWork, Editor, ReplyWriter, Txn};
 use crate::keyspace::Kind;
 
@@ -236,12 +235,12 @@ fn hgetex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
         expiry.add(option, "PERSIST", &mut options)?;
     }
     let fields = field_list(args, at, 1)?;
-    let (mut hash, mut budget) = (txn.edit(args[1], Kind::Hash)?, ReplyBudget::default());
+    let mut hash = txn.edit(args[1], Kind::Hash)?;
     let expires_ms = expiry.expires_ms(hash.wall_ms(), "hgetex")?;
     let mut is_changed = false;
     reply.array(fields.len());
     for field in fields {
-        write_value(reply, hash.view().get(field), &mut budget)?;
+        write_value(reply, hash.view().get(field));
         if !matches!(expiry, ExpiryOption::Absent) {
             is_changed |= hash.view().get(field).is_some_and(|old| old.expires_ms.or(expires_ms).is_some());
             set_field_expiry(&mut hash, field, expires_ms);

@@ -4,9 +4,7 @@ use std::ops::ControlFlow;
 
 use super::element_scan::ElementScan;
 use super::long_double::{self, LongDoubleError};
-use super::reply_budget::ReplyBudget;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn, random};
-use crate::keyspace::compression::copies::ReadLimit;
 use crate::keyspace::{Collection, Element, Kind};
 use keyval_resp as resp;
 
@@ -126,25 +124,18 @@ fn read_field<'t>(txn: &'t mut Txn<'_>, args: Args<'_>) -> Result<Option<Element
 
 /// HMGET key field [field ...]
 fn hmget(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (hash, mut budget) = (txn.read(args[1], Kind::Hash)?, ReplyBudget::default());
+    let hash = txn.read(args[1], Kind::Hash)?;
     reply.array(args.len() - 2);
-    args[2..].iter().try_for_each(|field| write_value(reply, hash.and_then(|hash| hash.get(field)), &mut budget))
+    args[2..].iter().for_each(|field| write_value(reply, hash.and_then(|hash| hash.get(field))));
+    Ok(())
 }
 
-/// Writes the value of a field, or null for a missing field, as one of several.
-pub(super) fn write_value(
-    reply: &mut ReplyWriter<'_>,
-    field: Option<Element<'_>>,
-    budget: &mut ReplyBudget,
-) -> Result<(), CommandError> {
+/// Writes the value of a field, or null for a missing field.
+pub(super) fn write_value(reply: &mut ReplyWriter<'_>, field: Option<Element<'_>>) {
     match field {
-        Some(field) => {
-            budget.spend(field.value.slice().len())?;
-            reply.data(field.value);
-        }
+        Some(field) => reply.data(field.value),
         None => reply.null(),
     }
-    Ok(())
 }
 
 /// HLEN key
@@ -174,9 +165,8 @@ fn hkeys(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
         return Ok(());
     }
     hash.iter().stream(false, |field| {
-        ReadLimit::charge(field.subkey.len());
         reply.bulk(field.subkey);
-        if ReadLimit::cuts_off() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        ControlFlow::Continue(())
     });
     Ok(())
 }
@@ -201,10 +191,6 @@ fn hrandfield(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) ->
         reply.array(fields.len());
         fields.iter().for_each(|field| reply.bulk(field.subkey));
         return Ok(());
-    }
-    if count < 0 {
-        let mut budget = ReplyBudget::default();
-        fields.iter().try_for_each(|field| budget.spend(field.subkey.len() + field.value.slice().len()))?;
     }
     reply.pairs(fields.len());
     for field in fields {

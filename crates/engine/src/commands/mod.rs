@@ -7,6 +7,7 @@
 //! - A handler depends on the keyspace, the wall clock and its arguments alone, because a replica may run it again
 //!   (`replication.mode = command`).
 //! - A handler that returns an error has no effect: its changes are rolled back and its partial reply is discarded.
+//! - A handler need not bound its memory. If it holds too much, its reads end early and it is rolled back ([`keyval_meter`]).
 //! - The caller commits the [`ChangeLog`] or rolls it back.
 //!
 //! Leases, replication and routing are not here, nor are the commands that concern a connection or the mesh (`keyval-dispatch`).
@@ -43,7 +44,6 @@ pub mod permissions;
 mod publish;
 mod random;
 mod reply;
-mod reply_budget;
 mod reply_builder;
 pub mod scan;
 pub mod scripting;

@@ -1,6 +1,5 @@
 //! `KEYS` and `RANDOMKEY` inside a transaction or script of a pinned database. Elsewhere the session runs them as rounds of `SCAN`.
 
-use super::transaction::MAX_TRANSACTION_BYTES;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, ReplyWriter, Route, Txn, glob, scan};
 use crate::keyspace::{CURSOR_BITS, Entry, Keyspace};
 
@@ -12,9 +11,6 @@ const STEPS_PER_KEY: usize = 4;
 
 /// The most keys that `KEYS` can visit within those steps.
 pub(super) const MAX_LISTED_KEYS: usize = MAX_MATCH_STEPS / STEPS_PER_KEY;
-
-/// The memory of a key in the reply, besides its name.
-const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// How many keys are fetched at a time.
 const PAGE_KEYS: usize = 64;
@@ -31,17 +27,18 @@ fn keys(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     if args[1].len() > glob::LONGEST {
         return Err(glob::too_long());
     }
-    let (wall_ms, mut found, mut bytes) = (txn.wall_ms(), Vec::new(), 0);
+    let wall_ms = txn.wall_ms();
+    let mut found = Vec::new();
     let keyspace = txn.keyspace();
     let mut total_steps = keyspace.len() * STEPS_PER_KEY;
     for entry in live_entries(keyspace, 0, wall_ms) {
-        if bytes > MAX_TRANSACTION_BYTES || total_steps > MAX_MATCH_STEPS {
+        if total_steps > MAX_MATCH_STEPS {
             return Err(CommandError::other("ERR too many keys for KEYS in a transaction or script; use SCAN"));
         }
         let (is_match, steps) = if args[1] == b"*" { (true, 0) } else { scan::matches(args[1], entry.key())? };
         total_steps += steps;
-        bytes += if is_match { entry.key().len() + KEY_OVERHEAD_BYTES } else { 0 };
         found.extend(is_match.then_some(entry));
+        keyval_meter::check()?;
     }
     reply.array(found.len());
     found.into_iter().for_each(|entry| reply.key(entry));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::reply_budget::ReplyBudget;
+use keyval_meter as meter;
+
 use super::{Args, CommandError, ReplyWriter, Txn};
-use crate::keyspace::compression::copies::ReadLimit;
 use crate::keyspace::{Collection, Element, Kind};
 
 /// The limit on a negative count, which the size of the collection does not bound.
@@ -55,7 +55,7 @@ pub(super) fn rank(len: usize, seed: u64) -> usize {
 
 /// Up to `count` distinct elements in the collection's order or, if `count` is negative, `-count` elements that may repeat.
 ///
-/// Fails if a negative count asks for too many elements, or for too many bytes of subkeys.
+/// Fails if a negative count asks for too many elements.
 pub(super) fn sample(collection: Collection<'_>, count: i64, seed: u64) -> Result<Vec<Element<'_>>, CommandError> {
     match usize::try_from(count) {
         Ok(count) if count >= collection.len() => Ok(collection.iter().collect()),
@@ -67,7 +67,7 @@ pub(super) fn sample(collection: Collection<'_>, count: i64, seed: u64) -> Resul
 /// `count` distinct ranks below `len`, in ascending order (Floyd's algorithm). `count` must not exceed `len`.
 pub(super) fn distinct_ranks(len: usize, count: usize, seed: u64) -> Vec<usize> {
     let (mut rng, mut ranks) = (Rng(seed), BTreeSet::new());
-    for highest in len - count..len {
+    for highest in (len - count..len).take_while(|_| !meter::is_exceeded()) {
         if !ranks.insert(rng.below(highest + 1)) {
             ranks.insert(highest);
         }
@@ -93,19 +93,16 @@ fn sample_with_repeats(collection: Collection<'_>, count: u64, seed: u64) -> Res
     }
     let (count, mut rng) = (count as usize, Rng(seed));
     let ranks = (0..count).map(|_| rng.below(collection.len()));
-    let elements: Vec<_> = if prefers_lookups(collection, count) {
-        look_up(collection, ranks)
-    } else {
-        let all: Vec<_> = collection.iter().collect();
-        ranks.filter_map(|rank| all.get(rank).copied()).collect()
-    };
-    let mut budget = ReplyBudget::default();
-    elements.iter().try_for_each(|element| budget.spend(element.subkey.len()))?;
-    Ok(elements)
+    meter::reserve(count * size_of::<Element<'_>>())?;
+    if prefers_lookups(collection, count) {
+        return Ok(look_up(collection, ranks));
+    }
+    let all: Vec<_> = collection.iter().collect();
+    Ok(ranks.filter_map(|rank| all.get(rank).copied()).collect())
 }
 
 fn look_up(collection: Collection<'_>, ranks: impl Iterator<Item = usize>) -> Vec<Element<'_>> {
-    ranks.take_while(|_| !ReadLimit::cuts_off()).filter_map(|rank| collection.nth(rank)).collect()
+    ranks.take_while(|_| !meter::is_exceeded()).filter_map(|rank| collection.nth(rank)).collect()
 }
 
 /// Whether `count` lookups by rank are cheaper than one pass. Each lookup in a packed collection is a pass of its own.

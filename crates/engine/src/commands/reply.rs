@@ -10,7 +10,7 @@ use keyval_messages::response::{Rejection, Response};
 
 use super::reply_builder::{Aggregate, ReplyBuilder};
 use crate::keyspace::Entry;
-use crate::keyspace::compression::copies::ReadLimit;
+use keyval_meter as meter;
 use keyval_resp::{self as resp, Protocol};
 
 /// An aggregate is not encoded in place beyond this size of the output buffer, which bounds the memory that a slow client can occupy.
@@ -117,9 +117,16 @@ impl<'a> ReplyWriter<'a> {
         self.value.take()
     }
 
-    /// The [bulk bytes](Reply::bulk_bytes) of the reply, if it was built as a value.
+    /// Whether the reply is a value that may contain strings.
+    #[inline]
+    pub(super) fn has_strings(&self) -> bool {
+        !matches!(self.value, None | Some(Reply::Simple(_) | Reply::Integer(_)))
+    }
+
+    /// The memory that the reply takes on the client's node, if it was built as a value.
+    #[inline]
     pub(super) fn value_weight(&self) -> usize {
-        self.value.as_ref().map_or(0, Reply::bulk_bytes)
+        self.value.as_ref().map_or(0, weight)
     }
 
     /// `+OK`.
@@ -188,7 +195,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// A bulk string.
     pub fn bulk(&mut self, bytes: &[u8]) {
-        self.bulk_or(bytes, || bytes.to_vec().into());
+        self.bulk_or(bytes, || meter::reserve(bytes.len()).map_or(bytes::Bytes::new(), |()| bytes.to_vec().into()));
     }
 
     /// Stored bytes as a bulk string. A large value is shared instead of copied.
@@ -218,7 +225,7 @@ impl<'a> ReplyWriter<'a> {
         // addresses. So only a reply that is encoded in place may use one.
         if self.output.is_some() && entry.data_len() <= MAX_TRANSIENT_BYTES {
             entry.with_plain(|plain| self.bulk(plain.data()));
-        } else if ReadLimit::cuts_off() {
+        } else if meter::is_exceeded() {
             self.null();
         } else {
             self.bulk_or(entry.data(), || entry.to_data());
@@ -348,10 +355,31 @@ impl<'a> ReplyWriter<'a> {
     }
 
     fn finish(&mut self, reply: Reply) {
-        debug_assert!(self.value.is_none(), "a command wrote two replies");
+        debug_assert!(self.value.is_none() || meter::has_failed(), "a command wrote two replies");
         self.builder = None;
         self.value = Some(reply);
     }
+}
+
+/// The memory that a reply takes where it shares nothing with a keyspace.
+#[inline]
+pub(super) fn weight(reply: &Reply) -> usize {
+    match reply {
+        Reply::Bulk(bytes) => size_of::<Reply>() + bytes.len(),
+        Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_) => total_weight(reply),
+        _ => size_of::<Reply>(),
+    }
+}
+
+fn total_weight(aggregate: &Reply) -> usize {
+    let elements: usize = match aggregate {
+        Reply::Array(all) | Reply::Set(all) => all.iter().map(weight).sum(),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => {
+            pairs.iter().map(|(key, value)| weight(key) + weight(value)).sum()
+        }
+        _ => 0,
+    };
+    size_of::<Reply>() + elements
 }
 
 #[cfg(test)]

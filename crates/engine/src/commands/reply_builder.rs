@@ -1,7 +1,10 @@
 //! Builds a [`Reply`] value from the flat sequence of elements that a handler writes.
+//!
+//! It asks the memory meter before it allocates. Once that has failed, it drops what it is given.
 
 use bytes::{Bytes, BytesMut};
 use keyval_messages::client::Reply;
+use keyval_meter as meter;
 
 /// An aggregate reserves room for at most this many elements before they are written.
 const MAX_RESERVED_ELEMENTS: usize = 1024;
@@ -11,6 +14,9 @@ const MAX_SHARED_BYTES: usize = 256;
 
 /// The largest allocation that strings share.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
+
+/// The meter is asked each time that the reply has grown by this many bytes.
+const METERED_BYTES: usize = 16 << 10;
 
 /// The kinds of reply that contain other replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +63,9 @@ pub(super) struct ReplyBuilder {
     /// The unused rest of the allocation that small strings share.
     chunk: BytesMut,
     shared_bytes: usize,
+    /// The size of the reply so far, and the size at which the meter has last admitted it.
+    bytes: usize,
+    admitted_bytes: usize,
 }
 
 impl ReplyBuilder {
@@ -66,8 +75,30 @@ impl ReplyBuilder {
             return self.push(kind.of(Vec::new()));
         }
         let length = if matches!(kind, Aggregate::Array | Aggregate::Set) { length } else { length.saturating_mul(2) };
-        self.open.push(OpenAggregate { kind, elements: Vec::with_capacity(length.min(MAX_RESERVED_ELEMENTS)), length });
+        // Counting all elements now refuses a reply with too many before any is written.
+        if self.grow(length.saturating_mul(size_of::<Reply>())) {
+            let elements = Vec::with_capacity(length.min(MAX_RESERVED_ELEMENTS));
+            self.open.push(OpenAggregate { kind, elements, length });
+        }
         None
+    }
+
+    /// Counts further bytes of the reply. Returns whether it has room for them.
+    #[inline]
+    fn grow(&mut self, bytes: usize) -> bool {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.bytes - self.admitted_bytes < METERED_BYTES || self.ask_meter()
+    }
+
+    #[cold]
+    fn ask_meter(&mut self) -> bool {
+        let has_room = meter::check_reply(self.bytes, false).is_ok();
+        if has_room {
+            self.admitted_bytes = self.bytes;
+        } else {
+            self.open.clear();
+        }
+        has_room
     }
 
     /// Adds an element and closes the aggregates that it completes. Returns the whole reply once it is complete.
@@ -83,13 +114,14 @@ impl ReplyBuilder {
         Some(reply)
     }
 
-    /// Copies a small string into the shared allocation. None for a large one.
+    /// Copies a small string into the shared allocation. None for a large one, which the caller provides.
     pub(super) fn share(&mut self, bytes: &[u8]) -> Option<Bytes> {
         if bytes.len() > MAX_SHARED_BYTES {
-            return None;
+            return (!self.grow(bytes.len())).then(Bytes::new);
         }
         if self.chunk.capacity() < bytes.len() {
             self.chunk = BytesMut::with_capacity(self.shared_bytes.clamp(MAX_SHARED_BYTES, MAX_CHUNK_BYTES));
+            self.grow(self.chunk.capacity());
         }
         self.shared_bytes += bytes.len();
         self.chunk.extend_from_slice(bytes);

@@ -50,6 +50,7 @@ fn union<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, C
                 && (index < SEARCHED_SETS || seen.insert(member.subkey))
         };
         members.extend(set.iter().filter(is_new));
+        keyval_meter::check()?;
     }
     Ok(members)
 }

@@ -8,10 +8,10 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use keyval_messages::chain::DataRef;
+use keyval_meter as meter;
 use keyval_types::Slot;
 
 use super::{Args, Call, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
-use crate::keyspace::compression::copies::ReadLimit;
 use crate::keyspace::{Collection, Kind};
 use crate::values::list::ListMut;
 use crate::values::string::Str;
@@ -19,10 +19,8 @@ use keyval_resp as resp;
 
 /// How often one command may evaluate its patterns.
 const MAX_LOOKUPS: usize = 4_000_000;
-/// The total size of the keys and values that these lookups may touch.
-const MAX_LOOKUP_BYTES: usize = 512 << 20;
 
-/// A compressed collection is read in pages of this size. Between them, what `LIMIT` rules out is freed.
+/// A large collection is read in pages of this size. Between them, what `LIMIT` rules out is freed.
 const PAGE_BYTES: usize = 256 << 10;
 
 pub(super) const SORTED_KINDS: [Kind; 3] = [Kind::List, Kind::Set, Kind::SortedSet];
@@ -74,17 +72,9 @@ fn check_slot(option: &str, pattern: &[u8], slot: Option<Slot>) -> Result<(), Co
     )))
 }
 
-/// What is left of the limits on lookups.
-pub(super) struct Lookups {
-    count: usize,
-    bytes: usize,
-}
-
-impl Default for Lookups {
-    fn default() -> Self {
-        Self { count: MAX_LOOKUPS, bytes: MAX_LOOKUP_BYTES }
-    }
-}
+/// Counts the lookups of one command.
+#[derive(Default)]
+pub(super) struct Lookups(usize);
 
 impl Lookups {
     /// What a pattern yields for an element. None if the key or field is missing, or the key has another type.
@@ -94,19 +84,17 @@ impl Lookups {
             Some((key, field)) => read_value(txn, key, *field),
             None => matches!(pattern, Pattern::Element).then(|| element.clone()),
         };
-        self.spend(place.as_ref(), value.as_ref())?;
+        self.count()?;
         Ok(value)
     }
 
     /// Counts one lookup.
-    pub fn spend(&mut self, place: Option<&Place<'_>>, value: Option<&Bytes>) -> Result<(), CommandError> {
-        let name_bytes = place.map_or(0, |(key, field)| key.len() + field.map_or(0, <[u8]>::len));
-        let bytes = name_bytes + value.map_or(0, Bytes::len);
-        (self.count, self.bytes) = self.count.checked_sub(1).zip(self.bytes.checked_sub(bytes)).ok_or_else(|| {
-            let mebibytes = MAX_LOOKUP_BYTES >> 20;
-            CommandError::other(format!("ERR BY and GET may read at most {MAX_LOOKUPS} values and {mebibytes} MiB"))
-        })?;
-        Ok(())
+    pub fn count(&mut self) -> Result<(), CommandError> {
+        self.0 += 1;
+        if self.0 > MAX_LOOKUPS {
+            return Err(CommandError::other(format!("ERR BY and GET may read at most {MAX_LOOKUPS} values")));
+        }
+        Ok(meter::check()?)
     }
 }
 
@@ -203,7 +191,6 @@ impl<'a> Sort<'a> {
             return Ok(self.select_unsorted(collection));
         }
         let len = collection.len();
-        let is_compressed = collection.is_compressed();
         let needed = self.window(len).end;
         let mut rank = 0;
         let mut page = copy_page(collection, 0..len);
@@ -212,9 +199,6 @@ impl<'a> Sort<'a> {
             rank += page.len();
             for element in page {
                 let value = self.by.map_or(Ok(None), |pattern| lookups.get(txn, pattern, &element))?;
-                if is_compressed {
-                    ReadLimit::charge(element.len());
-                }
                 weighted.push((self.weight(&element, value)?, element));
             }
             if rank == len {
@@ -222,11 +206,9 @@ impl<'a> Sort<'a> {
             }
             if weighted.len() / 2 > needed {
                 self.move_first_to_front(&mut weighted, needed);
-                ReadLimit::refund(weighted.drain(needed..).map(|(_, element)| element.len()).sum());
+                weighted.truncate(needed);
             }
-            if ReadLimit::cuts_off() {
-                return Ok(Vec::new());
-            }
+            meter::check()?;
             let (_, collection) = txn.inspect(key).expect("no key expires within a command");
             page = copy_page(collection.expect("the key has a collection"), rank..len);
         }
@@ -310,11 +292,8 @@ fn copy_elements(collection: Collection<'_>, ranks: Range<usize>) -> Vec<Bytes> 
     }
 }
 
-/// Like [`copy_elements`]. Of a compressed collection, it copies only the first of those elements.
+/// Like [`copy_elements`], but copies only the first of many elements.
 fn copy_page(collection: Collection<'_>, ranks: Range<usize>) -> Vec<Bytes> {
-    if !collection.is_compressed() {
-        return copy_elements(collection, ranks);
-    }
     let mut page = Vec::new();
     let mut bytes = 0;
     collection.range(ranks).stream(false, |element| {
@@ -391,19 +370,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::client::Reply;
-    use keyval_types::Now;
-
     use super::*;
-    use crate::commands::execute;
-    use crate::keyspace::Keyspace;
-
-    fn run(keyspace: &mut Keyspace, line: &str) -> Reply {
-        let arguments: Vec<_> = line.split(' ').map(|argument| Bytes::from(argument.to_owned())).collect();
-        let executed = execute(keyspace, Now::default(), &arguments);
-        executed.changes.iter().for_each(|change| keyspace.apply(change));
-        executed.reply
-    }
 
     #[test]
     fn patterns_must_stay_in_the_slot_of_the_key() {
@@ -414,15 +381,5 @@ mod tests {
         for pattern in ["t*", "{u}*", "{t?}*", "?{t}*", "*{t}", "{*}", "{}{t}*", "{t*", "\\{t}*", "t->f", ""] {
             assert!(!is_allowed(pattern), "{pattern}");
         }
-    }
-
-    #[test]
-    fn a_result_that_repeats_a_large_value_without_bound_is_refused() {
-        let mut keyspace = Keyspace::new();
-        run(&mut keyspace, &format!("SET {{t}}1 {}", "v".repeat(1 << 20)));
-        run(&mut keyspace, &format!("RPUSH {{t}}list{}", " 1".repeat(600)));
-        let reply = run(&mut keyspace, "SORT {t}list GET {t}* STORE {t}copy");
-        assert_eq!(reply, Reply::error("ERR BY and GET may read at most 4000000 values and 512 MiB"));
-        assert_eq!(run(&mut keyspace, "EXISTS {t}copy"), Reply::Integer(0));
     }
 }

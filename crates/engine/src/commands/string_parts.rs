@@ -125,6 +125,7 @@ fn lcs(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result
     let options = LcsOptions::parse(args)?;
     check_lcs_size([0, 1].map(|index| strings[index].map_or(0, Str::len)))?;
     let [first, second] = [0, 1].map(|index| strings[index].map(Str::to_bytes).unwrap_or_default());
+    keyval_meter::reserve(first.len() * second.len() / 8)?;
     let matches = lcs::matches(&first, &second);
     let len = matches.iter().map(|found| found.len).sum();
     if options.lists_matches {

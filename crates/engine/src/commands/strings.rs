@@ -10,9 +10,6 @@ use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, KeyPlaces, M
 use crate::keyspace::Kind;
 use crate::values::string::Str;
 
-/// The bytes of values that one `MGET` may read from a range, not counting the longest. They are copied or forwarded in one step.
-const MAX_MGET_BYTES: usize = 64 << 20;
-
 /// GET key
 fn get(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     match txn.get(args[1]) {
@@ -252,18 +249,12 @@ fn getex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
 
 /// MGET key [key ...]
 fn mget(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (mut total, mut longest) = (0, 0);
     reply.array(args.len() - 1);
     for key in &args[1..] {
         let string = match txn.get(key) {
             Some(entry) if entry.is_collection() => Str::peek(txn, key).unwrap_or(None),
             entry => entry.map(|entry| Str::of(entry, None)),
         };
-        let length = string.map_or(0, Str::len);
-        (total, longest) = (total + length, longest.max(length));
-        if total - longest > MAX_MGET_BYTES {
-            return Err(CommandError::ReplyTooLong(MAX_MGET_BYTES));
-        }
         reply_string(string, reply);
     }
     Ok(())

@@ -15,17 +15,14 @@ use std::fmt;
 use bytes::Bytes;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::response::Rejection;
+use keyval_meter as meter;
 use keyval_types::{Database, Epoch};
 use smallvec::SmallVec;
 
 use super::{Args, Call, CommandError, DataCommand, DataWork, ReplyWriter, Txn, errors};
-use crate::keyspace::compression::copied_bytes;
 
 /// The limit on the arguments of a transaction, on its changes, and on its replies. Each must fit into one frame between nodes.
 pub const MAX_TRANSACTION_BYTES: usize = 256 << 20;
-
-/// No limit on what a transaction holds is lower.
-const MIN_STAGED_BYTES: usize = 1 << 20;
 
 /// Names a moment in the tenure of a head. `EXEC` runs only if no watched key has changed since then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,13 +144,10 @@ fn split_counted(args: ArgSlice<'_>, width: usize) -> Option<(ArgSlice<'_>, ArgS
 fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let calls = admit_all(txn, args)?;
     let (mut changed_bytes, mut reply_bytes, mut replies) = (0, 0, Vec::with_capacity(calls.len()));
-    let mut decompressed_bytes = 0;
-    let mut request_bytes = None;
     let mut streak = txn.savepoint();
     for &(database, call) in &calls {
         txn.select(database);
         let start = txn.savepoint();
-        let copied_before = copied_bytes();
         let result = txn.run(call);
         if txn.has_escaped() || txn.scripting().is_some_and(|scripting| scripting.has_escaped()) {
             return Err(CommandError::other(Rejection::Escaped.text()));
@@ -162,41 +156,16 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
             return Err(aborted(&result));
         }
         changed_bytes += txn.changed_bytes_since(start);
-        reply_bytes += result.bulk_bytes().max(result.footprint());
+        reply_bytes += super::reply::weight(&result);
         if changed_bytes.max(reply_bytes) > MAX_TRANSACTION_BYTES {
             return Err(aborted(&too_large()));
         }
-        if copied_bytes() != copied_before {
-            decompressed_bytes += result.bulk_bytes();
-        }
-        if changed_bytes + decompressed_bytes > MIN_STAGED_BYTES {
-            check_staged_bytes(txn, args, changed_bytes + decompressed_bytes, &mut request_bytes)?;
-        }
+        meter::check_reply(reply_bytes, false)?;
         txn.forget_temporary(&mut streak, start);
         replies.push(result);
     }
     reply.reply(Reply::Array(replies));
     Ok(())
-}
-
-/// Refuses a transaction that holds far more than its client has sent, as when each of many short
-/// commands rewrites a whole block. The head and its replicas each hold those bytes several times.
-#[cold]
-fn check_staged_bytes(
-    txn: &Txn<'_>,
-    args: Args<'_>,
-    bytes: usize,
-    request_bytes: &mut Option<usize>,
-) -> Result<(), CommandError> {
-    let Some(limit) = txn.max_staged_bytes() else { return Ok(()) };
-    let request_bytes = request_bytes.get_or_insert_with(|| args.iter().map(|it| size_of::<Bytes>() + it.len()).sum());
-    if bytes <= limit + *request_bytes {
-        return Ok(());
-    }
-    let mib = limit >> 20;
-    let cause =
-        format!("its changes and decompressed replies exceed {mib} MiB; split it, or raise client.memory_limit");
-    Err(aborted(&Reply::error(cause)))
 }
 
 /// Admits every command before the first one runs, so that a full range refuses the transaction as a whole.
@@ -244,7 +213,7 @@ pub(super) fn any_queued(args: Args<'_>, mut test: impl FnMut(Args<'_>) -> bool)
     Some(false)
 }
 
-pub(super) fn too_large() -> Reply {
+fn too_large() -> Reply {
     Reply::error(format!("its changes or replies exceed {} MiB; split it", MAX_TRANSACTION_BYTES >> 20))
 }
 

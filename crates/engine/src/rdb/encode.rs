@@ -26,7 +26,9 @@ impl Encoder {
     /// Appends a length and the bytes.
     pub fn string(&mut self, string: &impl AsRef<[u8]>) {
         self.number(string.as_ref().len() as u64);
-        self.output.extend_from_slice(string.as_ref());
+        if keyval_meter::reserve(string.as_ref().len()).is_ok() {
+            self.output.extend_from_slice(string.as_ref());
+        }
     }
 
     /// Appends a time in Unix milliseconds, or -1 for none.

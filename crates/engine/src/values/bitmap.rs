@@ -2,7 +2,7 @@
 //!
 //! The work of each operation grows with the bytes that are stored, not with the runs of zeros between them.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use fearless_simd::{Level, dispatch};
 
@@ -11,13 +11,15 @@ use super::string::{BLOCK_BYTES, Str, StrMut};
 /// The number of set bits in a range of bits.
 pub fn count_ones(string: Str<'_>, bits: Range<u64>) -> u64 {
     let level = Level::new();
-    let count = |(offset, piece): (usize, &[u8])| {
+    let mut total = 0;
+    string.stream(bytes_of(&bits), |offset, piece| {
         let ones = dispatch!(level, _ => count_in_bytes(piece));
         let before = piece[0] & !mask_from(bits.start, offset);
         let after = piece[piece.len() - 1] & mask_from(bits.end, offset + piece.len() - 1);
-        ones - u64::from(before.count_ones() + after.count_ones())
-    };
-    string.pieces(bytes_of(&bits)).map(count).sum()
+        total += ones - u64::from(before.count_ones() + after.count_ones());
+        ControlFlow::Continue(())
+    });
+    total
 }
 
 /// It is inlined so that it gets the processor's instructions for counting bits.
@@ -36,22 +38,21 @@ pub fn find(string: Str<'_>, bit: bool, bits: Range<u64>) -> Option<u64> {
     let skipped = if bit { 0 } else { u8::MAX };
     // No bit of the range before this one matches.
     let mut next = bits.start;
-    for (offset, piece) in string.pieces(bytes_of(&bits)) {
+    let mut found = None;
+    string.stream(bytes_of(&bits), |offset, piece| {
         if !bit && next < offset as u64 * 8 {
-            break;
+            return ControlFlow::Break(());
         }
         let passed = 8 * piece.as_chunks::<8>().0.iter().take_while(|word| **word == [skipped; 8]).count();
         let mut candidates = (offset + passed..).zip(&piece[passed..]).filter(|(_, byte)| **byte != skipped);
-        let found = candidates.find_map(|(index, byte)| {
+        found = candidates.find_map(|(index, byte)| {
             let matches = (byte ^ skipped) & mask_from(bits.start, index);
             (matches != 0).then(|| index as u64 * 8 + u64::from(matches.leading_zeros()))
         });
-        if found.is_some() {
-            return found.filter(|position| *position < bits.end);
-        }
         next = (offset + piece.len()) as u64 * 8;
-    }
-    (!bit && next < bits.end).then_some(next)
+        if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    found.or((!bit).then_some(next)).filter(|position| *position < bits.end)
 }
 
 /// The bytes that hold a range of bits.

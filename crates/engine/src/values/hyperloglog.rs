@@ -98,10 +98,9 @@ impl<'a> Stored<'a> {
     /// # Errors
     /// When it is longer than any valid one.
     pub fn load(self) -> Result<HyperLogLog, Invalid> {
-        if self.string.len() > sparse::MAX_VALID_BYTES {
-            return Err(Invalid::Runs);
-        }
-        Ok(HyperLogLog(self.string.slice(0..self.string.len()).into_owned()))
+        let bytes = self.string.slice(0..self.string.len().min(sparse::MAX_VALID_BYTES));
+        // The memory meter may have refused the copy, too.
+        if bytes.len() < self.string.len() { Err(Invalid::Runs) } else { Ok(HyperLogLog(bytes.into_owned())) }
     }
 }
 

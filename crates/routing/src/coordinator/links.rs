@@ -105,8 +105,6 @@ pub(super) struct Links {
     /// The time of the current step.
     pub now: Now,
     pub dictionary: Option<Arc<Dictionary>>,
-    /// `client.memory_limit`.
-    pub max_reply_bytes: usize,
     pub stacks: Stacks,
     /// The effects to return from the current step.
     pub effects: Vec<Effect>,
@@ -138,7 +136,6 @@ impl Links {
             config,
             now: Now::default(),
             dictionary: None,
-            max_reply_bytes: usize::MAX,
             stacks: Stacks::default(),
             effects: Vec::new(),
             has_queued_transaction: false,
@@ -365,10 +362,10 @@ pub(super) fn shard_in(dictionary: &Dictionary, range: RangeId) -> Option<ShardI
 }
 
 /// Decodes a head's reply to a transaction request. Returns the error reply if the router or the decoding failed.
-pub(super) fn decode(reply: Reply) -> Result<ParticipantReply, Reply> {
+pub(super) fn decode(reply: &Reply) -> Result<ParticipantReply, Reply> {
     match reply {
-        Reply::Bulk(payload) => codec::decode(&payload).map_err(|error| Reply::error(format!("ERR {error}"))),
-        error @ Reply::Error(_) => Err(error),
+        Reply::Bulk(payload) => codec::decode(payload).map_err(|error| Reply::error(format!("ERR {error}"))),
+        Reply::Error(_) => Err(reply.clone()),
         _ => Err(Reply::error("ERR a head sent an unexpected reply to a cross-range transaction")),
     }
 }

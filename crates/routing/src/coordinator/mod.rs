@@ -251,7 +251,6 @@ impl Coordinator {
         self.router.set_park(limits.park);
         self.links.config.router.park = limits.park;
         self.links.config.script_limits = limits.scripts;
-        self.links.max_reply_bytes = limits.client_memory;
     }
 
     /// Updates the coordinator's own state from an input that is meant for the router.
@@ -407,9 +406,10 @@ impl Coordinator {
         let Some((purpose, range)) = self.links.take_answer(ticket, place) else { return };
         match purpose {
             Purpose::Attempt { transaction, id, phase } => {
-                let reply = decode(reply.into_reply());
+                let encoded = reply.into_reply();
+                let (reply, allocated) = keyval_meter::measure(|| decode(&encoded));
                 if self.is_current(transaction, id) {
-                    self.with_transaction(transaction, |it, links| it.on_reply(phase, range, reply, links));
+                    self.with_transaction(transaction, |it, links| it.on_reply(phase, range, reply, allocated, links));
                 } else if let Ok(ParticipantReply::Ran { .. }) = reply {
                     // This `Run` took locks for an attempt that was already aborted, because the `Abort` arrived first. Abort again
                     // to free them.

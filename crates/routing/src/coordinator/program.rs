@@ -89,7 +89,6 @@ pub(super) struct Job {
     pub now: Now,
     pub seed: u32,
     pub limits: ScriptLimits,
-    pub max_reply_bytes: usize,
     pub clock: Option<Clock>,
     pub server: Option<Arc<dyn Server>>,
     /// Whether a script's overlong time slice is blamed on the host's load, so that the attempt is repeated.
@@ -115,7 +114,7 @@ impl Job {
         scripting: &dyn Fn(Arc<Scripts>) -> Scripting,
         work: impl FnOnce(&cross_range::Job<'_>) -> T,
     ) -> T {
-        let Self { ref dictionary, now, seed, limits, max_reply_bytes, clock, .. } = *self;
+        let Self { ref dictionary, now, seed, limits, clock, .. } = *self;
         let layout = Layout {
             sharded: dictionary.sharded_ranges(),
             total: dictionary.chains.len(),
@@ -130,13 +129,14 @@ impl Job {
                 .with_users(Some(dictionary.users.clone()))
                 .with_server(self.server.clone())
         };
-        work(&cross_range::Job { layout, now, seed, limits, max_reply_bytes, clock, scripting })
+        work(&cross_range::Job { layout, now, seed, limits, clock, scripting })
     }
 }
 
 pub(super) struct Program {
     /// The coroutine that runs the commands. None once it has ended and its stack was taken for reuse.
     coroutine: Option<Coroutine<Resumption, Suspension, Result<Executed, Failure>>>,
+    meter: keyval_meter::Task,
     has_script: bool,
     /// Present if the transaction has a script.
     kill_switch: Option<KillSwitch>,
@@ -202,7 +202,7 @@ impl Program {
             rounds: 0,
             flag: None,
         });
-        Some(Self { coroutine: Some(coroutine), has_script, kill_switch })
+        Some(Self { coroutine: Some(coroutine), meter: Default::default(), has_script, kill_switch })
     }
 
     /// Runs the transaction's commands until they must wait or have finished.
@@ -210,7 +210,8 @@ impl Program {
         if let Some(killed) = self.kill_switch.as_ref().and_then(KillSwitch::error) {
             return ProgramState::Finished(Err(Failure::Refused(killed)));
         }
-        match self.coroutine.as_mut().expect("it has not been retired").resume(Some(results)) {
+        let coroutine = self.coroutine.as_mut().expect("it has not been retired");
+        match self.meter.resume(|| coroutine.resume(Some(results))) {
             CoroutineResult::Yield(suspension) => {
                 self.kill_switch.iter_mut().for_each(|switch| switch.count(&suspension));
                 ProgramState::Suspended(suspension)

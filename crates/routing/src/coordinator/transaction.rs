@@ -344,7 +344,6 @@ impl Transaction {
             requests: self.members.iter().map(|member| member.request.clone()).collect(),
             has_script: self.has_script,
             limits: links.config.script_limits.overridden_by(&dictionary.config),
-            max_reply_bytes: links.max_reply_bytes,
             dictionary,
             now: links.now,
             seed: (id.serial ^ id.node.0 ^ id.worker << 24) as u32,
@@ -406,12 +405,13 @@ impl Transaction {
         }
     }
 
-    /// Takes a head's reply, or the router's error, for the current attempt.
+    /// Takes a head's reply, or the router's error, for the current attempt. `allocated` is the reply's memory.
     pub fn on_reply(
         &mut self,
         round: Round,
         range: RangeId,
         reply: Result<ParticipantReply, Reply>,
+        allocated: i64,
         links: &mut Links,
     ) {
         let attempt = self.attempt.as_mut().expect("the reply is for the current attempt");
@@ -421,7 +421,7 @@ impl Transaction {
             (Round::Renew, _) => attempt.steps.on_renewed(range),
             (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited_ns, draft_bytes })) => {
                 links.observe_clock(clock);
-                let results = Results { results, draft_bytes: draft_bytes.unwrap_or_default() };
+                let results = Results { results, draft_bytes: draft_bytes.unwrap_or_default(), allocated };
                 attempt.steps.on_ran(range, token, writes, results);
                 self.report.waits += u32::from(waited_ns.is_some());
                 self.report.waited += Duration::from_nanos(waited_ns.unwrap_or_default());

@@ -13,7 +13,6 @@
 
 mod assembly;
 mod layout;
-mod memory;
 pub mod protocol;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +31,6 @@ use keyval_wire::codec;
 
 pub use self::assembly::{Assembly, to_reply};
 pub use self::layout::ShardLayout;
-pub use self::memory::{OutOfMemory, QueryMemory, Reservation};
 use self::protocol::{KeyFilter, MAX_DEPARTING_KEYS, QueryText, RangeSet, ShardReply, ShardRequest, Task};
 pub use crate::store::search::{IndexUsage, find_divergence, index_usage, set_query_memory, with_tiny_cells};
 

@@ -23,7 +23,7 @@ use super::{Effect, Store};
 use crate::chain::indexes::WorkerKeys;
 use crate::chain::{Context, PendingRequest, ReplyTo, damage_text};
 use crate::search::protocol::{ShardReply, ShardRequest};
-use crate::search::{QueryMemory, Reservation};
+use keyval_meter::Reservation;
 
 /// The work after which the worker rests, and the work of one job's turn. A unit is about a nanosecond.
 const SLICE_UNITS: u64 = 4_000_000;
@@ -49,7 +49,7 @@ pub(super) struct Searches {
     jobs: VecDeque<Job>,
     leftovers: Vec<Leftovers>,
     scopes: Scopes,
-    memory: Arc<QueryMemory>,
+    memory: Arc<keyval_meter::Budget>,
     pace: Pace,
     /// Whether the last slice has done all that could be done while scripts have some ranges.
     is_blocked: bool,
@@ -126,7 +126,7 @@ pub fn index_usage(store: &Store) -> IndexUsage {
 }
 
 /// Has a store's queries count toward the limit of its node.
-pub fn set_query_memory(store: &mut Store, memory: Arc<QueryMemory>) {
+pub fn set_query_memory(store: &mut Store, memory: Arc<keyval_meter::Budget>) {
     store.searches.memory = memory;
 }
 

@@ -11,8 +11,9 @@ use keyval_dictionary::indexes::StoredIndex;
 use keyval_dispatch::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
+use keyval_meter::{OutOfMemory, Reservation};
 use keyval_search::{Budget, Protocol, Rows};
-use keyval_store::search::{Assembly, Findings, MeshSearch, OutOfMemory, Reservation, Round, SearchStep};
+use keyval_store::search::{Assembly, Findings, MeshSearch, Round, SearchStep};
 use keyval_types::Database;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::yield_now;
@@ -52,7 +53,7 @@ impl<'a> Runner<'a> {
     }
 
     pub fn reserve(&self, bytes: usize) -> Result<Reservation, Reply> {
-        let mut memory = Reservation::new(&self.searcher.node.clients.buffers.queries);
+        let mut memory = Reservation::new(&self.searcher.node.clients.buffers.budget);
         memory.resize(bytes).map_err(out_of_memory)?;
         Ok(memory)
     }

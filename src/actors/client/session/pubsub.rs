@@ -392,6 +392,9 @@ impl Handles<Pushed> for Session {
         if !self.core.client.pushes.has_overflowed() {
             // Trigger no write while earlier output is unread: that would extend the deadline of a client that reads nothing.
             self.core.answered |= !self.core.output.is_draining;
+            if self.core.output.is_draining {
+                self.report_memory(context);
+            }
         } else if context.state().alive() {
             tracing::info!(client = %self.core.client.from, "disconnected a subscriber whose unread messages exceed client.output_limit");
             self.core.node.pubsub.overflows.fetch_add(1, Ordering::Relaxed);

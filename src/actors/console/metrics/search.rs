@@ -13,7 +13,7 @@ pub fn encode(out: &mut Output<'_>, node: &Node) -> fmt::Result {
     let queued = node.sum(|stats| &stats.index_queue);
     out.gauge("search_queued_keys", "Written keys that this node has yet to index.", queued)?;
     out.gauge("search_jobs", "Searches that this node's heads are running.", node.sum(|stats| &stats.search_jobs))?;
-    let query_bytes = node.clients.buffers.queries.bytes() as u64;
+    let query_bytes = node.clients.buffers.budget.query_bytes() as u64;
     out.gauge("search_query_bytes", "What this node's queries and cursors hold.", query_bytes)?;
     out.gauge("search_cursor_bytes", "The rows of this node's open cursors.", lock(&node.cursors).memory() as u64)
 }

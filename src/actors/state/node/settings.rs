@@ -23,7 +23,8 @@ const LIMIT_BITS: u32 = 7;
 /// Indexes into `NodeSettings::by_container`. The rounded limits follow.
 const AT_START: usize = 0;
 const UNLIMITED: usize = 1;
-const CONTAINERS: usize = 2 + ((u64::BITS as usize) << (LIMIT_BITS - 1));
+const HOST: usize = 2;
+const CONTAINERS: usize = 3 + ((u64::BITS as usize) << (LIMIT_BITS - 1));
 
 /// Dereferences to the settings in effect. Those for each memory limit that the node's container gets are kept, so that reading
 /// them takes no lock.
@@ -70,18 +71,19 @@ impl NodeSettings {
         self.redis_version.store(RedisVersion::of(dictionary).to_number(), Ordering::Relaxed);
     }
 
-    /// Derives the limits from that of a container which so many nodes share. Returns whether it has changed.
-    pub fn follow_container(&self, limit: Option<u64>, nodes: usize) -> bool {
+    /// Derives the limits from that of a container which so many nodes share, or else from the host. Returns whether they have changed.
+    pub fn follow_container(&self, limit: Option<u64>, nodes: usize, host: Option<Container>) -> bool {
         let own = &self.by_container[AT_START].get().expect("set at the start").settings;
-        let (index, rounded) = match limit {
-            _ if limit.map(|limit| limit as usize / nodes.max(1)) == own.container_share() => (AT_START, None),
-            None => (UNLIMITED, None),
+        let exact = limit.map(|limit| Container::new(limit, nodes)).or(host);
+        let (index, container) = match limit {
+            _ if exact.as_ref().map(Container::share) == own.container_share() => (AT_START, None),
+            None => (if exact.is_some() { HOST } else { UNLIMITED }, exact),
             Some(limit) => {
                 let shift = (limit.ilog2() + 1).saturating_sub(LIMIT_BITS);
-                (2 + ((shift as usize) << (LIMIT_BITS - 1)) + (limit >> shift) as usize, Some(limit >> shift << shift))
+                let index = 3 + ((shift as usize) << (LIMIT_BITS - 1)) + (limit >> shift) as usize;
+                (index, Some(Container::new(limit >> shift << shift, nodes)))
             }
         };
-        let container = rounded.map(|limit| Container::new(limit, nodes));
         self.by_container[index].get_or_init(|| variant(own.in_container(container), &self.me));
         self.container.swap(index, Ordering::AcqRel) != index
     }
@@ -152,7 +154,6 @@ impl NodeSettings {
         OwnLimits {
             park,
             worker_memory: node_memory.map_or(usize::MAX, |bytes| bytes / self.workers),
-            client_memory: settings.client.memory_limit,
             scripts: ScriptLimits { time, memory, node_memory },
         }
     }

@@ -21,26 +21,26 @@ fn too_many_keys_are_refused() {
 
 #[test]
 fn too_many_bytes_are_refused() {
-    let mesh = start_apart(plan(1, 1));
+    let mesh = start_apart(plan(1, 1).with("KEYVAL__CLIENT__MEMORY_LIMIT", "128MiB"));
     let client = &mut connect(&mesh, 0);
     // A longer value would be staged, and then counts toward the memory of its range instead.
     let value = "v".repeat(3 << 20);
     client.ask(&["SET", "{a}large", &value]).expect("a reply");
     let copies: String = (0..90).map(|number| format!("COPY {{a}}large copy{number};")).collect();
-    expect_error(client, &format!("MULTI;SET b 1;{copies}EXEC"), "changes at most 256 MiB");
+    expect_error(client, &format!("MULTI;SET b 1;{copies}EXEC"), "client.memory_limit");
     expect(client, &[UNTOUCHED, ("DBSIZE", "1")]);
 }
 
 #[test]
 fn the_replies_of_all_ranges_count_toward_one_limit() {
-    let mesh = start_apart(plan(1, 1));
+    let mesh = start_apart(plan(1, 1).with("KEYVAL__CLIENT__MEMORY_LIMIT", "128MiB"));
     let (client, value) = (&mut connect(&mesh, 0), "v".repeat(15 << 20));
     let keys = ["{a}large", "{b}large", "{c}large"];
     for key in keys {
         client.ask(&["SET", key, &value]).expect("a reply");
     }
     let reads = keys.map(|key| format!("GET {key};").repeat(6)).concat();
-    expect_error(client, &format!("MULTI;SET a 1;{reads}EXEC"), "reads 256 MiB at a time");
+    expect_error(client, &format!("MULTI;SET a 1;{reads}EXEC"), "client.memory_limit");
     expect(client, &[UNTOUCHED]);
 }
 

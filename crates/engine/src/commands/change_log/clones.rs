@@ -73,8 +73,8 @@ impl ChangeLog {
         let entry = origin.peek(from).expect("the key has a collection");
         let meta = origin.collection(entry).expect("the key has a collection").meta();
         self.put_collection(target.hint(to), to, Stored::Header { id: original.id(), meta }, entry.expires_ms);
-        let clone = original.to_clone();
-        keyspaces.keyspace_mut(self.range).insert_clone(clone);
+        let clone = keyval_meter::uninterrupted(|| original.to_clone());
+        keyval_meter::uninterrupted(|| keyspaces.keyspace_mut(self.range).insert_clone(clone));
         true
     }
 

@@ -13,6 +13,7 @@ use keyval_messages::changes::put_change;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{LockSet, LockToken};
 use keyval_messages::pubsub::Publication;
+use keyval_meter as meter;
 use keyval_types::RangeId;
 
 use super::failure::MAX_BYTES;
@@ -284,7 +285,9 @@ impl Draft {
             return results;
         }
         if self.copy.is_none() && !self.locks_all && self.replayed > self.key_records + MIN_REPLAYED {
-            self.copy = Some(Box::new(self.take_copy(keyspace, log)));
+            // Without room for a copy, the replays go on.
+            self.copy = meter::run(|| self.take_copy(keyspace, log)).ok().map(Box::new);
+            self.replayed = 0;
         }
         let Some(mut copy) = self.copy.take() else {
             self.replayed += self.changes.len();
@@ -295,7 +298,8 @@ impl Draft {
         };
         let results = self.record((steps, plan), (&mut copy.keyspace, log), copy.base, context);
         log.commit_to(&mut copy.keyspace);
-        self.copy = Some(copy);
+        // The meter may have dropped changes of earlier steps from the copy.
+        self.copy = Some(copy).filter(|_| !matches!(results.last(), Some(StepResult::Refused(_))));
         results
     }
 
@@ -315,7 +319,9 @@ impl Draft {
         let mut copy = PrivateCopy { keyspace: copy, base };
         self.keys.iter().for_each(|key| keyspace.copy_records(key, &mut copy.keyspace));
         self.staged.copy(keyspace, &mut copy.keyspace);
-        stage(&self.changes, &mut copy.keyspace, log);
+        if !meter::has_failed() {
+            stage(&self.changes, &mut copy.keyspace, log);
+        }
         log.commit_to(&mut copy.keyspace);
         copy
     }
@@ -325,11 +331,29 @@ impl Draft {
         &mut self,
         (steps, plan): (&[RangeStep], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
-        mut base: Base,
+        base: Base,
         context: StepContext<'_>,
     ) -> Vec<StepResult> {
+        let mut results = Vec::new();
+        let metered = meter::run(|| {
+            meter::allow(2 * steps.iter().map(RangeStep::bytes).sum::<usize>());
+            self.record_each((steps, plan), (keyspace, log), base, context, &mut results);
+        });
+        results.extend(metered.err().map(|error| StepResult::Refused(Reply::error(error.to_string()))));
+        results
+    }
+
+    /// Stops without a result at the step that exceeds the meter.
+    fn record_each(
+        &mut self,
+        (steps, plan): (&[RangeStep], Plan),
+        (keyspace, log): (&mut Keyspace, &mut ChangeLog),
+        mut base: Base,
+        context: StepContext<'_>,
+        results: &mut Vec<StepResult>,
+    ) {
         let mut write_room = plan.write_room.min(MAX_BYTES.saturating_sub(self.bytes));
-        let (mut reply_room, mut results) = (plan.reply_room.min(MAX_BYTES), Vec::new());
+        let mut reply_room = plan.reply_room.min(MAX_BYTES);
         for (index, step) in steps.iter().enumerate() {
             if index == plan.certain {
                 // Guesses that turn out wrong must leave room for the steps that are needed instead.
@@ -337,6 +361,9 @@ impl Draft {
             }
             let start = log.savepoint(keyspace);
             let result = run_step(step, (keyspace, log), context, &mut reply_room);
+            if meter::is_exceeded() {
+                return log.roll_back_to(start, keyspace);
+            }
             match (result, write_room.checked_sub(log.bytes_since(start))) {
                 (Ok(result), Some(room)) => {
                     self.add(step, &result, base.capture(log.changes_since(start)), log.outbox.take());
@@ -354,7 +381,6 @@ impl Draft {
                 }
             }
         }
-        results
     }
 
     fn add(&mut self, step: &RangeStep, result: &StepResult, changes: Vec<Change>, messages: Vec<Publication>) {

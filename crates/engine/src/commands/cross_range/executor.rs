@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
-use super::failure::{Failure, malformed, reply_too_large};
+use super::failure::{Failure, malformed};
 use super::job::{Executed, Job};
 use super::layout::Layout;
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::cross_range::LockToken;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
+use keyval_meter as meter;
 use keyval_types::{Database, Now, RangeId};
 
 use super::evidence::Witness;
@@ -21,9 +22,9 @@ use super::ranges::Ranges;
 use super::reach;
 use super::whereabouts::Whereabouts;
 use crate::commands::scripting::{Retry, Scripting};
-use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
+use crate::commands::transaction;
 use crate::commands::txn::Remote;
-use crate::commands::{Args, Call, CallContext, ChangeLog, Flags, Join, KeyMap, Route, Txn, arg_list, errors};
+use crate::commands::{Args, Call, CallContext, ChangeLog, Flags, Join, KeyMap, Route, Txn, arg_list, errors, reply};
 use crate::keyspace::Keyspace;
 
 /// Runs transactions one after the other, each a data command, an `EXEC` request or an internal one for the coordinator. The caller commits or
@@ -47,7 +48,6 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
                 ranges,
                 layout: job.layout,
                 now: job.now,
-                max_reply_bytes: job.max_reply_bytes,
                 seed: Cell::new(job.seed_of(index)),
                 scripting: &scripting,
                 home: &home,
@@ -66,6 +66,8 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
                 _ => executor.transaction(Args(&args), request.to.coordinated_database().unwrap_or_default()),
             };
             times_us[index] = scripting.time_us.get();
+            // The whole attempt fails, because its transactions share the meter.
+            meter::check()?;
             let mut lookahead = lookahead.borrow_mut();
             if !lookahead.is_guessing() {
                 let mut finished = lookahead.finish_transaction(result)?;
@@ -94,6 +96,8 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
     if let Some(last) = transactions.last_mut() {
         last.unmoved = whereabouts.unmoved();
     }
+    let reply_bytes = transactions.iter().map(|it| reply::weight(&it.reply)).sum();
+    meter::check_reply(reply_bytes, requests.iter().any(|request| request.write))?;
     let mut unused = lookahead.finish(ranges)?;
     unused.extend(whereabouts.idle_sources());
     Ok(Executed { transactions, unused })
@@ -105,8 +109,6 @@ pub(super) struct Executor<'a> {
     ranges: &'a dyn Ranges,
     pub layout: Layout<'a>,
     pub now: Now,
-    /// See [`Job::max_reply_bytes`].
-    pub max_reply_bytes: usize,
     /// Seeds the random numbers of the next script.
     seed: Cell<u32>,
     scripting: &'a Scripting,
@@ -263,7 +265,7 @@ impl Executor<'_> {
 
     /// Runs the queued commands. Consecutive ones that need one range each share a round.
     fn exec(&self, request: Args<'_>, commands: &[Args<'_>], mut database: Database) -> Result<Reply, Failure> {
-        let mut round = Round { steps: watch_checks(request)?, checks: 0, replies: Vec::new(), bytes: 0 };
+        let mut round = Round { steps: watch_checks(request)?, checks: 0, replies: Vec::new() };
         round.checks = round.steps.len();
         if round.steps.iter().any(|(range, check)| self.has_left(*range, check)) {
             return Err(Failure::Refused(Reply::NullArray));
@@ -290,7 +292,7 @@ impl Executor<'_> {
                 }
                 None => {
                     round.finish(self)?;
-                    round.add(self.command(command).map_err(aborted)?, self)?;
+                    round.replies.push(self.command(command).map_err(aborted)?);
                 }
             }
         }
@@ -355,7 +357,6 @@ struct Round {
     /// How many of those, at the front, check watched keys.
     checks: usize,
     replies: Vec<Reply>,
-    bytes: usize,
 }
 
 impl Round {
@@ -364,19 +365,8 @@ impl Round {
         if replies.by_ref().take(std::mem::take(&mut self.checks)).any(|reply| reply != Reply::Integer(1)) {
             return Err(Failure::Refused(Reply::NullArray));
         }
-        replies.try_for_each(|reply| self.add(reply, executor))
-    }
-
-    fn add(&mut self, reply: Reply, executor: &Executor<'_>) -> Result<(), Failure> {
-        self.bytes += reply.bulk_bytes().max(reply.footprint());
-        self.replies.push(reply);
-        if self.bytes > MAX_TRANSACTION_BYTES {
-            Err(aborted(Failure::Refused(transaction::too_large())))
-        } else if self.bytes > executor.max_reply_bytes {
-            Err(aborted(reply_too_large(executor.max_reply_bytes)))
-        } else {
-            Ok(())
-        }
+        self.replies.extend(replies);
+        Ok(())
     }
 }
 

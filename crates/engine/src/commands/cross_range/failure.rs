@@ -1,6 +1,7 @@
 //! Why a transaction ends without effect, and the limits that end it.
 
 use keyval_messages::client::Reply;
+use keyval_meter::OutOfMemory;
 
 /// The limit on the changes of a transaction in one range, and on the results of one round. The longest string fits, and so does a
 /// peer frame with this much data.
@@ -26,11 +27,10 @@ pub fn too_many_keys() -> Reply {
     Reply::error(format!("ERR a cross-range transaction uses at most {MAX_KEYS} keys; nothing was applied, split it"))
 }
 
-pub(super) fn reply_too_large(limit: usize) -> Failure {
-    Failure::Refused(Reply::error(format!(
-        "ERR the reply would take more than {} MiB; ask for fewer values at a time, or raise client.memory_limit",
-        limit >> 20
-    )))
+impl From<OutOfMemory> for Failure {
+    fn from(_: OutOfMemory) -> Self {
+        Self::Refused(Reply::error(OutOfMemory::MESSAGE))
+    }
 }
 
 pub(super) fn malformed() -> Failure {

@@ -18,8 +18,6 @@ pub struct Job<'a> {
     pub seed: u32,
     /// The limits of scripts.
     pub limits: ScriptLimits,
-    /// `client.memory_limit`. The coordinator holds no larger reply.
-    pub max_reply_bytes: usize,
     /// Measures the running time of scripts. Without a clock, that time is estimated from their work.
     pub clock: Option<Clock>,
     /// Creates the environment for one run of a script.

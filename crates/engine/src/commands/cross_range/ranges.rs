@@ -23,6 +23,8 @@ pub struct Results {
     pub results: Vec<StepResult>,
     /// The size of the transaction's uncommitted changes in the range.
     pub draft_bytes: usize,
+    /// The [measured](keyval_meter::measure) memory of the results.
+    pub allocated: i64,
 }
 
 /// The heads of the ranges, as a running transaction sees them. Both methods suspend the transaction.

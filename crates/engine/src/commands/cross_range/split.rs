@@ -9,7 +9,7 @@ use keyval_types::RangeId;
 
 use super::division;
 use super::executor::{Command, Executor};
-use super::failure::{Failure, MAX_BYTES, is_error, malformed, reply_too_large};
+use super::failure::{Failure, is_error, malformed};
 use super::parts::owned;
 use super::protocol::RangeStep;
 use crate::commands::groups::Locator;
@@ -68,10 +68,6 @@ impl Executor<'_> {
                 bytes += reply.bulk_bytes();
                 let Reply::Array(found) = reply else { return Ok(reply) };
                 values.insert(range, found.into_iter());
-            }
-            let limit = self.max_reply_bytes.min(MAX_BYTES);
-            if bytes > limit {
-                return Err(reply_too_large(limit));
             }
             wave_keys = (WAVE_BYTES / (bytes / keys).max(1)).clamp(1, 8 * wave_keys);
         }

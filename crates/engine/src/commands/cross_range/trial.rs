@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::changes::put_change;
+use keyval_meter as meter;
 
 use super::batch::{Commands, put_result};
 use super::failure::is_error;
@@ -11,9 +12,6 @@ use super::placeholders::Base;
 use crate::commands::tally::{Observation, ScriptCalls};
 use crate::commands::{ArgList, Args, CallContext, ChangeLog, Flags, Route, Txn};
 use crate::keyspace::Keyspace;
-
-/// Commands with larger results are left to steps, which share a limit between all ranges.
-const MAX_RESULT_BYTES: usize = 4 << 20;
 
 /// What the commands run with.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +24,8 @@ pub struct Trial<'a> {
     pub header: IntentHeader<'a>,
     /// The most bytes of the intent.
     pub max_record_bytes: usize,
+    /// The length up to which the buffer of the results may grow.
+    pub max_results_len: usize,
 }
 
 impl Trial<'_> {
@@ -47,7 +47,11 @@ impl Trial<'_> {
         let mut base = Base::of(keyspace);
         let mut txn = Txn::begin(keyspace, log, self.calls);
         txn.tally().is_step = true;
-        let keys = self.run_commands(commands, &mut txn, is_locked, results);
+        let keys = meter::run(|| {
+            meter::allow(self.max_record_bytes);
+            self.run_commands(commands, &mut txn, is_locked, results)
+        });
+        let keys = keys.ok().flatten();
         txn.tally().is_step = false;
         if let Some(keys) = &keys {
             self.header.put(Some(keys.iter().copied()), &log.outbox.take(), record);
@@ -68,7 +72,6 @@ impl Trial<'_> {
         let mut keys = ArgList::new();
         let mut arguments = ArgList::new();
         let mut changed_bytes = 0;
-        let start = results.len();
         while !commands.is_empty() {
             commands.read(&mut arguments)?;
             let call = txn.admit(Args(&arguments)).ok()?;
@@ -86,7 +89,7 @@ impl Trial<'_> {
             let is_torn = matches!(command.work.route, Route::Split(_)) && is_error(&reply);
             if is_torn
                 || changed_bytes > self.max_record_bytes
-                || results.len() - start + reply.bulk_bytes() > MAX_RESULT_BYTES
+                || results.len() + reply.bulk_bytes() > self.max_results_len
             {
                 return None;
             }

@@ -10,7 +10,7 @@ use keyval_types::{Database, RangeId};
 use twox_hash::XxHash3_64;
 
 use super::executor::{Command, Executor};
-use super::failure::{Failure, malformed, reply_too_large};
+use super::failure::{Failure, malformed};
 use super::parts::owned;
 use super::protocol::RangeStep;
 use super::split::join_replies;
@@ -66,7 +66,6 @@ impl Executor<'_> {
         let mut open: VecDeque<(RangeId, Bytes)> = ranges.into_iter().map(|range| (range, "0".into())).collect();
         let mut width = open.len();
         let mut keys = Vec::new();
-        let mut bytes = 0;
         while !open.is_empty() {
             let visited: Vec<_> = open.drain(..width.min(open.len())).collect();
             let count = Bytes::from((KEYS_PER_ROUND / visited.len()).max(MIN_KEYS_PER_RANGE).to_string());
@@ -75,16 +74,12 @@ impl Executor<'_> {
                 (*range, command.step(["SCAN".into(), cursor.clone()].into_iter().chain(options).collect()))
             };
             for ((range, _), reply) in visited.iter().zip(self.replies(visited.iter().map(scan).collect())?) {
-                bytes += reply.footprint();
                 let Reply::Array(page) = reply else { return Ok(reply) };
                 let Ok([Reply::Bulk(cursor), Reply::Array(found)]) = <[Reply; 2]>::try_from(page) else {
                     return Err(malformed());
                 };
                 keys.extend(found);
                 open.extend((cursor != "0").then_some((*range, cursor)));
-            }
-            if bytes > self.max_reply_bytes {
-                return Err(reply_too_large(self.max_reply_bytes));
             }
             width = RANGES_PER_ROUND;
         }

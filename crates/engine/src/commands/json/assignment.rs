@@ -3,7 +3,7 @@
 use super::{OTHER_TYPE, check_nesting, edit, outermost, read};
 use crate::commands::{CommandError, Txn};
 use crate::keyspace::Kind;
-use crate::values::json::{Addition, Document, Draft, Location, Parsed, Path, PathStep, Search, Type};
+use crate::values::json::{Addition, Document, Draft, Location, Parsed, Path, Search, Type};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
@@ -31,17 +31,6 @@ pub(super) enum Target {
 }
 
 impl Target {
-    /// About the memory that it takes.
-    pub(super) fn bytes(&self) -> usize {
-        let of_step =
-            |step: &PathStep| size_of::<PathStep>() + if let PathStep::Name(name) = step { name.len() } else { 0 };
-        match self {
-            Self::Matches(locations) => locations.iter().flatten().map(of_step).sum(),
-            Self::NewMember(addition) => addition.object.iter().map(of_step).sum(),
-            Self::Nowhere => 0,
-        }
-    }
-
     fn count(&self) -> usize {
         if let Self::Matches(locations) = self { locations.len() } else { 1 }
     }

@@ -1,10 +1,10 @@
 //! The option `FORMAT` of `JSON.GET` and `JSON.ARRPOP`, which turns values into the types of RESP3.
 
 use keyval_messages::client::Reply;
+use keyval_meter as meter;
 
 use super::scalars::number_reply;
 use crate::commands::CommandError;
-use crate::commands::reply_budget::ReplyBudget;
 use crate::values::json::{Document, JsonNode, Style, Type, Writer};
 
 /// The deepest nesting in an expanded value, so that the reply fits the nesting limit of the peer
@@ -33,16 +33,15 @@ impl Format {
     }
 }
 
-/// Converts the values of one reply, within one limit on their size.
+/// Converts the values of one reply.
 pub(super) struct Expander<'s> {
     format: Format,
     style: Style<'s>,
-    budget: ReplyBudget,
 }
 
 impl<'s> Expander<'s> {
     pub(super) fn new(format: Format, style: Style<'s>) -> Self {
-        Self { format, style, budget: ReplyBudget::default() }
+        Self { format, style }
     }
 
     pub(super) fn reply(&mut self, document: &Document<'_>, node: JsonNode<'_>) -> Result<Reply, CommandError> {
@@ -50,17 +49,17 @@ impl<'s> Expander<'s> {
     }
 
     fn expand(&mut self, document: &Document<'_>, node: JsonNode<'_>, depth: usize) -> Result<Reply, CommandError> {
-        self.budget.spend(size_of::<Reply>())?;
+        meter::check()?;
         match (self.format, node.kind()) {
             (Format::Text, _) | (Format::Scalars, Type::String | Type::Array | Type::Object) => {
                 let mut writer = Writer::new(self.style);
                 writer.node(document, node);
-                self.bulk(writer.finish()?)
+                Ok(Reply::bulk(writer.finish()?))
             }
             (_, Type::Null) => Ok(Reply::Null),
             (_, Type::Boolean) => Ok(Reply::Boolean(node.is_true())),
             (_, Type::Integer | Type::Float) => Ok(number_reply(node.number())),
-            (_, Type::String) => self.bulk(document.text(node).into_owned()),
+            (_, Type::String) => Ok(Reply::bulk(document.text(node).into_owned())),
             _ if depth == MAX_DEPTH => {
                 Err(CommandError::other("ERR the value is nested too deeply for FORMAT EXPAND; use EXPAND1"))
             }
@@ -71,14 +70,9 @@ impl<'s> Expander<'s> {
             (_, Type::Object) => {
                 let members = document
                     .members(node)
-                    .map(|(name, value)| Ok((self.bulk(name.to_vec())?, self.expand(document, value, depth + 1)?)));
+                    .map(|(name, value)| Ok((Reply::bulk(name.to_vec()), self.expand(document, value, depth + 1)?)));
                 members.collect::<Result<_, _>>().map(Reply::Map)
             }
         }
-    }
-
-    fn bulk(&mut self, bytes: Vec<u8>) -> Result<Reply, CommandError> {
-        self.budget.spend(bytes.len())?;
-        Ok(Reply::bulk(bytes))
     }
 }

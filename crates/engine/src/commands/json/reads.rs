@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use keyval_messages::client::Reply;
+use keyval_meter as meter;
 
 use super::format::{Expander, Format};
 use super::{NO_ARRAY, NO_KEY, NO_PATH, READ, integer_or, last_path, read, reply_text, work, wrong_type};
-use crate::commands::reply_budget::ReplyBudget;
 use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
 use crate::values::json::{Document, JsonNode, Parsed, Path, Search, Style, Type, Writer};
 
@@ -14,9 +14,6 @@ const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 
 /// The deepest nesting in a reply of `JSON.RESP`, so that the reply fits the nesting limit of the peer protocol.
 const MAX_RESP_DEPTH: usize = 20;
-
-/// What a name takes in a reply beside its bytes.
-const NAME_OVERHEAD_BYTES: usize = 8;
 
 /// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path ...]
 fn get(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
@@ -129,7 +126,6 @@ fn write_matches(
 /// JSON.MGET key [key ...] path
 fn mget(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (keys, path) = (&args.0[1..args.len() - 1], last_path(args, args.len() - 1)?);
-    let mut budget = ReplyBudget::default();
     reply.array(keys.len());
     for key in keys {
         let Ok(Some(document)) = read(txn, key) else {
@@ -141,9 +137,7 @@ fn mget(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
             reply.null();
             continue;
         }
-        let text = writer.finish()?;
-        budget.spend(text.len())?;
-        reply_text(reply, text);
+        reply_text(reply, writer.finish()?);
     }
     Ok(())
 }
@@ -253,12 +247,10 @@ fn error_or_null(error: Option<&'static str>, reply: &mut ReplyWriter<'_>) -> Re
 
 /// JSON.OBJKEYS key \[path\]
 fn objkeys(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let mut budget = ReplyBudget::default();
     OBJKEYS.run(read(txn, args[1])?, &last_path(args, 2)?, reply, |document, object, reply| {
         let names: Vec<&[u8]> = document.members(object).map(|(name, _)| name).collect();
         reply.array(names.len());
         for name in names {
-            budget.spend(NAME_OVERHEAD_BYTES + name.len())?;
             reply.bulk(name);
         }
         Ok(())
@@ -285,9 +277,8 @@ fn arrindex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
 
 /// JSON.RESP key \[path\]
 fn resp(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let mut budget = ReplyBudget::default();
     ANY.run(read(txn, args[1])?, &last_path(args, 2)?, reply, |document, node, reply| {
-        write_resp(document, node, 0, &mut budget, reply)
+        write_resp(document, node, 0, reply)
     })
 }
 
@@ -295,19 +286,14 @@ fn write_resp(
     document: &Document<'_>,
     node: JsonNode<'_>,
     depth: usize,
-    budget: &mut ReplyBudget,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<(), CommandError> {
-    budget.spend(size_of::<Reply>())?;
+    meter::check()?;
     match node.kind() {
         Type::Null => reply.null(),
         Type::Boolean => reply.simple(if node.is_true() { "true" } else { "false" }),
         Type::Integer | Type::Float => reply.reply(super::scalars::number_reply(node.number())),
-        Type::String => {
-            let text = document.text(node);
-            budget.spend(text.len())?;
-            reply.bulk(&text);
-        }
+        Type::String => reply.bulk(&document.text(node)),
         _ if depth == MAX_RESP_DEPTH => {
             return Err(CommandError::other("ERR the value is nested too deeply for JSON.RESP; use JSON.GET"));
         }
@@ -315,7 +301,7 @@ fn write_resp(
             reply.array(1 + document.items(node, 0).count());
             reply.simple("[");
             for item in document.items(node, 0) {
-                write_resp(document, item, depth + 1, budget, reply)?;
+                write_resp(document, item, depth + 1, reply)?;
             }
         }
         Type::Object => {
@@ -323,9 +309,8 @@ fn write_resp(
             reply.array(1 + 2 * members.len());
             reply.simple("{");
             for (name, value) in members {
-                budget.spend(name.len())?;
                 reply.bulk(name);
-                write_resp(document, value, depth + 1, budget, reply)?;
+                write_resp(document, value, depth + 1, reply)?;
             }
         }
     }

@@ -2,15 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyval_meter as meter;
 use keyval_types::KeyspaceEvents;
 
 use super::assignment::{Assignment, Condition, Target};
 use super::{CHANGE, GROW, NO_KEY, edit, last_path, outermost, work};
 use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
 use crate::values::json::{FloatType, JsonNode, Number, Parsed, Path, PathStep, Type};
-
-/// The most memory for the targets that `JSON.MSET` finds before its first change.
-const MAX_TARGET_BYTES: usize = 64 << 20;
 
 fn assignment<'a>(
     [key, path, text]: [&'a [u8]; 3],
@@ -101,16 +99,12 @@ fn targets_in_repeated_keys(
 ) -> Result<BTreeMap<usize, Target>, CommandError> {
     let mut keys = BTreeSet::new();
     let mut targets = BTreeMap::new();
-    let mut bytes = 0;
     for (index, assignment) in assignments.iter().enumerate() {
         if keys.insert(assignment.key) || assignment.path.is_root() {
             continue;
         }
         let Some(target) = assignment.find_target(txn)? else { continue };
-        bytes += target.bytes();
-        if bytes > MAX_TARGET_BYTES {
-            return Err(CommandError::other("ERR the paths match too many values for one write; change them in parts"));
-        }
+        meter::check()?;
         targets.insert(index, target);
     }
     Ok(targets)

@@ -187,6 +187,7 @@ impl Attempt<'_, '_> {
                 self.scripting.retry.set(self.scripting.can_move.then_some(Retry::Later));
                 "one operation of it exceeded the time limit".into()
             }
+            Stop::Memory if keyval_meter::has_failed() => return keyval_meter::OutOfMemory.into(),
             Stop::Recursion => "stack overflow, it recursed too deeply".into(),
             _ if self.scripting.can_move && limits.slice.is_none() => return self.retry(Retry::OnOwnThread),
             Stop::Time => match self.scripting.time {

@@ -72,6 +72,9 @@ static OWN_COMMANDS: [CommandSpec<()>; 4] = {
     ]
 };
 
+/// A Lua heap up to this size fits into the free share of the memory meter.
+const MAX_METERED_HEAP_BYTES: usize = 512 << 10;
+
 const UNKNOWN: &str = "ERR Unknown command called from script";
 const NOT_ALLOWED: &str = "ERR This Valkey command is not allowed from script";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling command from script";
@@ -253,7 +256,7 @@ impl Host for TxnHost<'_, '_> {
         }
         self.record(call, &reply);
         let changed = self.txn.changed_bytes_since(start);
-        self.room = self.room.checked_sub(changed).ok_or(Stop::Memory)?;
+        self.room = self.room.checked_sub(changed).filter(|_| !keyval_meter::has_failed()).ok_or(Stop::Memory)?;
         if changed > 0 && call.command.flags.has(Flags::WRITE) {
             // Refusing a later write would leave the script half applied.
             self.txn.set_rules(CallRules { out_of_memory: None, ..self.txn.rules() });
@@ -263,6 +266,13 @@ impl Host for TxnHost<'_, '_> {
 
     fn pause(&mut self) -> Result<(), Stop> {
         self.txn.remote().map_or(Ok(()), |remote| remote.pause().ok_or(Stop::Host))
+    }
+
+    /// The heap has a limit of its own. The allocator adds up to a quarter to each of its objects.
+    fn note_heap(&mut self, bytes: usize) {
+        if bytes > MAX_METERED_HEAP_BYTES {
+            keyval_meter::allow(bytes + bytes / 4);
+        }
     }
 
     fn is_allowed(&self, args: &[&[u8]]) -> Option<bool> {

@@ -219,7 +219,7 @@ impl<'a> Request<'a> {
     fn union(&self) -> Vec<Scored<'a>> {
         let mut totals: Vec<(u64, &[u8], f64)> = Vec::new();
         let mut distinct = self.inputs[0].len();
-        for (index, input) in self.inputs.iter().enumerate() {
+        for (index, input) in self.inputs.iter().enumerate().take_while(|_| !keyval_meter::is_exceeded()) {
             totals.reserve(input.len());
             totals.extend(
                 input.members().map(|(member, score)| (XxHash3_64::oneshot(member), member, zero_if_nan(score))),

@@ -34,7 +34,9 @@ impl<'a> FromIterator<Scored<'a>> for CopiedMembers {
             names.extend_from_slice(member);
             (member.len(), score)
         };
-        let entries = members.into_iter().map(copy).collect();
+        let admitted =
+            members.into_iter().enumerate().take_while(|(index, _)| index % 16 != 15 || !keyval_meter::is_exceeded());
+        let entries = admitted.map(|(_, member)| member).map(copy).collect();
         Self { names, entries }
     }
 }

@@ -7,7 +7,7 @@ use keyval_types::RangeId;
 use super::Txn;
 use crate::commands::groups::{Locator, ScanOrder};
 use crate::commands::scan::Scan;
-use crate::commands::{Args, Call, CommandError, Join, ReplyWriter, Route, arg_list, cross_range, errors};
+use crate::commands::{Args, Call, CommandError, Join, Route, arg_list, cross_range, errors};
 
 impl Txn<'_> {
     /// Runs a command without keys.
@@ -44,9 +44,7 @@ impl Txn<'_> {
         if !self.enter_range(range) {
             return Ok(Reply::Null);
         }
-        let mut reply = ReplyWriter::building();
-        call.run(self, &mut reply)?;
-        Ok(reply.take_value().expect("every handler replies"))
+        self.run_handler(call)
     }
 
     fn run_in_each(&mut self, call: Call<'_>, ranges: &[RangeId], join: Join) -> Result<Reply, CommandError> {

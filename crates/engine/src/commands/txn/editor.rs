@@ -358,6 +358,10 @@ impl<'t, 'a> Editor<'t, 'a> {
     fn remove_in_place(&mut self, id: CollectionId, runs: &[Range<usize>], min_hidden: usize) {
         let Txn { ranges, log, .. } = &mut *self.txn;
         log.apply_early(ranges);
+        // The runs may count elements whose puts were dropped.
+        if keyval_meter::has_failed() {
+            return;
+        }
         let collection = ranges.current().view(self.state.stored());
         let mut tombstones = Vec::new();
         for run in runs.iter().cloned() {

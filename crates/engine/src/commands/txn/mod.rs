@@ -7,12 +7,13 @@
 
 use bytes::Bytes;
 use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES, RecordKind};
+use keyval_meter as meter;
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 
 use super::scripting::Scripting;
 use super::write_limit::check_write_size;
-use super::{Audience, Call, ChangeLog, CommandError, ReplyWriter};
-use crate::keyspace::compression::copies::{self, ReadLimit};
+use super::{Audience, Call, ChangeLog, ReplyWriter};
+use crate::keyspace::compression::copies;
 use crate::keyspace::compression::release_copies;
 use crate::keyspace::{CloneLimits, Entry, Hint, Keyspace};
 use crate::values::stream::NodeLimits;
@@ -51,10 +52,6 @@ pub struct Options {
     pub defers_writes: bool,
     /// Whether the mesh reports Redis 8 or later, whose behaviour then counts where Valkey's differs.
     pub follows_redis_8: bool,
-    /// A command fails if it has to hold more than this many MiB of decompressed values. Zero is no limit.
-    pub max_decompressed_mib: u16,
-    /// An `EXEC` fails if its changes exceed its own length by more than this many MiB. The highest value is no limit.
-    pub max_staged_mib: u8,
 }
 
 impl Default for Options {
@@ -67,8 +64,6 @@ impl Default for Options {
             stream_nodes: NodeLimits::default(),
             defers_writes: true,
             follows_redis_8: false,
-            max_decompressed_mib: 0,
-            max_staged_mib: u8::MAX,
         }
     }
 }
@@ -156,30 +151,23 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Runs a command. A command that fails has no effect, and its reply is the error.
+    /// Runs a client's command under the memory meter. A command that fails has no effect, and its reply is the error.
     ///
-    /// Every command of a client runs here. The callers differ in what they do with its changes:
-    /// a head commits them, a prepare turns them into an intent, and a script goes on. Only a nested
-    /// command for a whole database, such as `DBSIZE`, calls its handler itself, once for each range.
+    /// The callers differ in what they do with its changes: a head commits them, and a read discards them.
     #[inline(always)]
     pub fn execute(&mut self, call: Call<'_>, reply: &mut ReplyWriter<'_>) {
         let start = self.savepoint();
-        let result =
-            if self.options.max_decompressed_mib == 0 { call.run(self, reply) } else { self.run_limited(call, reply) };
-        if let Err(error) = result.and_then(|()| check_write_size(self.log, start, reply)) {
+        let result = meter::run(
+            #[inline(always)]
+            || {
+                call.args.exempt_from_meter();
+                call.run(self, reply).and_then(|()| check_write_size(self.log, start, reply))
+            },
+        );
+        if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
             self.roll_back_to(start);
             reply.replace(error.into());
         }
-    }
-
-    #[inline(never)]
-    fn run_limited(&mut self, call: Call<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-        let mib = self.options.max_decompressed_mib;
-        ReadLimit::apply(usize::from(mib) << 20, || call.run(self, reply)).unwrap_or_else(|| {
-            Err(CommandError::other(format!(
-                "ERR the command reads more than {mib} MiB of compressed values; ask for fewer at a time, or raise client.memory_limit"
-            )))
-        })
     }
 
     /// Replaces the options.
@@ -191,12 +179,6 @@ impl<'a> Txn<'a> {
 
     pub(super) fn scripting(&self) -> Option<&'a Scripting> {
         self.scripting
-    }
-
-    /// The bytes of changes and of decompressed replies that an `EXEC` may hold beyond its own length.
-    /// None if only the limit of a frame applies.
-    pub(super) fn max_staged_bytes(&self) -> Option<usize> {
-        (self.options.max_staged_mib < u8::MAX).then(|| usize::from(self.options.max_staged_mib) << 20)
     }
 
     /// The number of changes so far.

@@ -5,12 +5,13 @@
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::response::Rejection;
+use keyval_meter::{self as meter, OutOfMemory};
 use keyval_types::{Database, RangeId};
 
 use super::{Options, Txn};
 use crate::commands::groups::Fence;
 use crate::commands::{
-    Args, Call, DataCommand, Flags, KeyMap, ReplyWriter, Savepoint, errors, nested_only, publish, table,
+    Args, Call, CommandError, DataCommand, Flags, KeyMap, ReplyWriter, Savepoint, errors, nested_only, publish, table,
 };
 use crate::keyspace::Keyspace;
 use keyval_resp::ProtocolError;
@@ -206,18 +207,26 @@ impl<'a> Txn<'a> {
         })
     }
 
-    /// The second half of [`Txn::call`].
+    /// The second half of [`Txn::call`]. It starts no meter, but obeys one that is running.
     pub fn run(&mut self, call: Call<'_>) -> Reply {
-        if self.shard().is_some() && !call.command.is_keyed() && !call.command.flags.has(Flags::PUBSUB) {
-            let start = self.savepoint();
-            return self.run_on_database(call).unwrap_or_else(|error| {
-                self.roll_back_to(start);
-                error.into()
-            });
-        }
+        let start = self.savepoint();
+        let is_on_database =
+            self.shard().is_some() && !call.command.is_keyed() && !call.command.flags.has(Flags::PUBSUB);
+        let result = if is_on_database { self.run_on_database(call) } else { self.run_handler(call) };
+        result.unwrap_or_else(|error| {
+            self.roll_back_to(start);
+            error.into()
+        })
+    }
+
+    #[inline(always)]
+    pub(super) fn run_handler(&mut self, call: Call<'_>) -> Result<Reply, CommandError> {
         let mut reply = ReplyWriter::building();
-        self.execute(call, &mut reply);
-        reply.take_value().expect("every handler replies")
+        let result = call.run(self, &mut reply);
+        if meter::has_failed() {
+            return Err(OutOfMemory.into());
+        }
+        result.map(|()| reply.take_value().expect("every handler replies"))
     }
 
     /// Whether the transaction has changed anything.

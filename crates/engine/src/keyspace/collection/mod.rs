@@ -12,6 +12,7 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use keyval_messages::chain::DataRef;
+use keyval_meter as meter;
 use twox_hash::XxHash3_64;
 
 pub(crate) mod bit_log;
@@ -44,7 +45,7 @@ pub(super) use table::{ElementCursor, LargeTable, LeafCursor};
 pub use tree::ElementPrefetch;
 use tree::{Chunk, Record, Records};
 
-use crate::keyspace::compression::copies::{self, ReadLimit};
+use crate::keyspace::compression::copies;
 pub use crate::values::Kind;
 use crate::values::Order;
 
@@ -161,6 +162,8 @@ impl<'a> Collection<'a> {
         match self.body {
             Body::Packed(elements) => packed::find(elements, subkey).map(|(element, _)| element),
             Body::PackedWithExpiries(elements) => packed::find(elements, subkey).map(|(it, _)| expiring::field(it)),
+            // Each element that is found takes a copy.
+            Body::Large(_) if copies::are_piling_up() && meter::is_exceeded() => None,
             Body::Large(large) => large.get(subkey),
         }
     }
@@ -203,7 +206,7 @@ impl<'a> Collection<'a> {
         let mut rank = 0;
         self.iter().stream(false, |element| {
             if let Some(result) = test(element) {
-                if ReadLimit::cuts_off() {
+                if meter::is_exceeded() {
                     return ControlFlow::Break(());
                 }
                 keep(self.nth(rank).expect("the element was just visited"), result);

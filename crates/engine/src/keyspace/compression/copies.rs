@@ -5,7 +5,6 @@
 //!
 //! - The store releases the copies between commands, and a long transaction between two keys or edits.
 //! - Once they are piling up, a lookup copies only the records that it finds, and not their leaf.
-//! - What a single command still holds beyond its [`ReadLimit`] makes it fail.
 //! - A write makes its leaf plain. The store says how much it has room for ([`allow_expansion`]).
 //!   Beyond that, a collection compresses each written leaf again before it expands the next.
 
@@ -23,7 +22,6 @@ const DEFAULT_EXPANSION_BYTES: usize = 4 << 20;
 
 thread_local! {
     static COPIED_BYTES: Cell<usize> = const { Cell::new(0) };
-    static READ_LIMIT: Cell<ReadLimit> = const { Cell::new(ReadLimit { room: usize::MAX, is_exceeded: false }) };
     static EXPANSION_ROOM: Cell<usize> = const { Cell::new(DEFAULT_EXPANSION_BYTES) };
 }
 
@@ -64,7 +62,6 @@ impl<T> Copies<T> {
 
 pub(in crate::keyspace) fn count_copy(bytes: usize) {
     COPIED_BYTES.set(COPIED_BYTES.get().saturating_add(bytes));
-    ReadLimit::charge(bytes);
 }
 
 /// Lets the writes on this thread grow the data by so many bytes through making leaves plain.
@@ -112,42 +109,4 @@ pub fn copied_bytes() -> usize {
 #[inline(always)]
 pub(crate) fn are_piling_up() -> bool {
     COPIED_BYTES.get() > MAX_BYTES_IN_TRANSACTION
-}
-
-/// How much the running command may still decompress. Beyond that its long iterations end early, so
-/// its results are wrong, and it must be rolled back.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadLimit {
-    room: usize,
-    is_exceeded: bool,
-}
-
-impl ReadLimit {
-    /// Runs a command with a limit of its own. None if it has exceeded that.
-    pub fn apply<T>(bytes: usize, command: impl FnOnce() -> T) -> Option<T> {
-        let outer = READ_LIMIT.replace(Self { room: bytes, is_exceeded: false });
-        let result = command();
-        (!READ_LIMIT.replace(outer).is_exceeded).then_some(result)
-    }
-
-    /// Counts plain bytes that the command holds until its end.
-    pub fn charge(bytes: usize) {
-        let limit = READ_LIMIT.get();
-        READ_LIMIT.set(Self { room: limit.room.saturating_sub(bytes), ..limit });
-    }
-
-    /// Counts bytes that the command has been charged for, and has freed.
-    pub fn refund(bytes: usize) {
-        let limit = READ_LIMIT.get();
-        READ_LIMIT.set(Self { room: limit.room.saturating_add(bytes), ..limit });
-    }
-
-    /// Whether the caller must leave out what it was about to read, which makes the command fail.
-    pub fn cuts_off() -> bool {
-        let is_exceeded = READ_LIMIT.get().room == 0;
-        if is_exceeded {
-            READ_LIMIT.set(Self { room: 0, is_exceeded });
-        }
-        is_exceeded
-    }
 }

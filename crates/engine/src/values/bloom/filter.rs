@@ -159,6 +159,9 @@ impl<'a> Filter<'a> {
 
     /// The stored bytes in `range`, without unsaved changes.
     pub fn read(&self, range: Range<usize>) -> Vec<u8> {
+        if keyval_meter::reserve(range.len()).is_err() {
+            return Vec::new();
+        }
         let mut bytes = vec![0; range.len()];
         for (offset, block) in self.blocks(range.clone()) {
             let start = range.start.max(offset);

@@ -78,6 +78,7 @@ impl<'a> Document<'a> {
     pub fn text<'d>(&'d self, string: JsonNode<'d>) -> Cow<'d, [u8]> {
         match string.link() {
             None => Cow::Borrowed(string.body),
+            Some(link) if keyval_meter::reserve(2 * link.len).is_err() => Cow::Borrowed(&[]),
             Some(link) => {
                 let blocks: Vec<&[u8]> = self.records_of(link.id).into_iter().map(|(_, block)| block).collect();
                 Cow::Owned(blocks.concat())

@@ -7,6 +7,9 @@ use keyval_resp as resp;
 /// The length of the longest string.
 const MAX_REPLY_BYTES: usize = 512 << 20;
 
+/// The memory meter is asked about longer texts.
+const UNMETERED_BYTES: usize = 256 << 10;
+
 /// A reply puts up to two more levels around a document. Only damaged links lead deeper.
 const MAX_DEPTH: usize = MAX_NESTING + 2;
 
@@ -126,7 +129,8 @@ impl<'s> Writer<'s> {
 
     #[inline]
     fn is_full(&self) -> bool {
-        self.output.len() > self.limit
+        let len = self.output.len();
+        len > self.limit || len > UNMETERED_BYTES && keyval_meter::is_exceeded()
     }
 
     #[inline]

@@ -164,6 +164,9 @@ impl<'t, 'a> ListMut<'t, 'a> {
     fn spread_and_insert(&mut self, crowded: Position, index: usize, value: &[u8]) {
         let (window, indexes) = sparse_window(self.view(), crowded);
         let mut values = copy_values(self.view().range(indexes.clone()));
+        if keyval_meter::has_failed() {
+            return;
+        }
         values.insert(index - indexes.start, Bytes::copy_from_slice(value));
         // A tombstone over the window would be cut by each of the puts.
         let old: Vec<_> = self.view().range(indexes).keyed().map(|element| Position::decode(&element.subkey)).collect();

@@ -10,12 +10,13 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 
 use crate::commands::{CommandError, Editor, Txn};
-use crate::keyspace::{Collection, Entry, Kind};
+use crate::keyspace::{Collection, Element, Elements, Entry, Kind};
+use keyval_meter as meter;
 use keyval_resp::Limits;
 
 mod data_type;
@@ -138,10 +139,14 @@ impl<'a> Str<'a> {
         if self.blocks.is_none() {
             return Cow::Borrowed(&self.entry.data()[range]);
         }
-        let mut bytes = vec![0; range.len()];
-        for (offset, piece) in self.pieces(range.clone()) {
-            bytes[offset - range.start..][..piece.len()].copy_from_slice(piece);
+        if meter::reserve(range.len()).is_err() {
+            return Cow::Borrowed(&[]);
         }
+        let mut bytes = vec![0; range.len()];
+        self.stream(range.clone(), |offset, piece| {
+            bytes[offset - range.start..][..piece.len()].copy_from_slice(piece);
+            ControlFlow::Continue(())
+        });
         Cow::Owned(bytes)
     }
 
@@ -154,16 +159,23 @@ impl<'a> Str<'a> {
     pub fn pieces(self, range: Range<usize>) -> impl Iterator<Item = (usize, &'a [u8])> {
         let Range { start, end } = clamp(range, self.len());
         let plain = self.blocks.is_none().then(|| (0, self.entry.data()));
-        let blocks = self.blocks.into_iter().flat_map(move |blocks| {
-            let first = blocks.partition_point(|subkey, _| block_number(subkey) < start / BLOCK_BYTES);
-            let elements = blocks.range(first..blocks.len());
-            elements.map(|block| (block_number(block.subkey) * BLOCK_BYTES, limit_to_block(block.value.slice())))
-        });
+        let blocks = self.blocks.into_iter().flat_map(move |blocks| blocks_from(blocks, start).map(piece_of));
         let stored = plain.into_iter().chain(blocks).take_while(move |(offset, _)| *offset < end);
-        stored.filter_map(move |(offset, piece)| {
-            let inside = clamp(start.saturating_sub(offset)..end - offset, piece.len());
-            (!inside.is_empty()).then(|| (offset + inside.start, &piece[inside]))
-        })
+        stored.filter_map(move |piece| part_within(piece, start..end))
+    }
+
+    /// Visits the [pieces](Self::pieces) until `visit` breaks. That takes no memory if they are compressed.
+    #[inline]
+    pub fn stream(self, range: Range<usize>, mut visit: impl FnMut(usize, &[u8]) -> ControlFlow<()>) {
+        let Some(blocks) = self.blocks.filter(|blocks| blocks.is_compressed()) else {
+            _ = self.pieces(range).try_for_each(|(offset, piece)| visit(offset, piece));
+            return;
+        };
+        let range = clamp(range, self.len());
+        blocks_from(blocks, range.start).stream(false, |block| match piece_of(block) {
+            (offset, _) if offset >= range.end => ControlFlow::Break(()),
+            piece => part_within(piece, range.clone()).map_or(ControlFlow::Continue(()), |(at, part)| visit(at, part)),
+        });
     }
 
     /// The stored bytes of a block, in either form. The rest of the block is zeros.
@@ -173,6 +185,23 @@ impl<'a> Str<'a> {
             Some(blocks) => blocks.get(&subkey(number)).map_or(&[], |block| block.value.slice()),
         })
     }
+}
+
+/// The blocks from the one that would hold this offset.
+fn blocks_from(blocks: Collection<'_>, offset: usize) -> Elements<'_> {
+    let first = blocks.partition_point(|subkey, _| block_number(subkey) < offset / BLOCK_BYTES);
+    blocks.range(first..blocks.len())
+}
+
+/// The offset and the bytes of a block.
+fn piece_of(block: Element<'_>) -> (usize, &[u8]) {
+    (block_number(block.subkey) * BLOCK_BYTES, limit_to_block(block.value.slice()))
+}
+
+/// The part of a piece that lies in a range, which must end after the piece begins.
+fn part_within((offset, piece): (usize, &[u8]), range: Range<usize>) -> Option<(usize, &[u8])> {
+    let inside = clamp(range.start.saturating_sub(offset)..range.end - offset, piece.len());
+    (!inside.is_empty()).then(|| (offset + inside.start, &piece[inside]))
 }
 
 /// A string that is being changed in part. It reads its own writes.
@@ -216,6 +245,7 @@ impl StrMut<'_> {
         } else if has_blocks {
             save_blocks(txn.edit(key, Kind::String)?, len, changed);
         } else {
+            meter::reserve(old_len)?;
             for number in 0..old_len.div_ceil(BLOCK_BYTES) {
                 changed.entry(number).or_insert_with(|| stored_block(old, number).to_vec());
             }
@@ -318,6 +348,9 @@ fn save_blocks(mut editor: Editor<'_, '_>, len: usize, blocks: Blocks) {
 
 /// The plain form of `old`, padded to `len` and overwritten with `blocks`.
 fn assemble(old: Option<Str<'_>>, len: usize, blocks: Blocks) -> Bytes {
+    if meter::reserve(len).is_err() {
+        return Bytes::new();
+    }
     let mut bytes = vec![0; len];
     let mut copy = |offset: usize, piece: &[u8]| bytes[offset..][..piece.len()].copy_from_slice(piece);
     old.into_iter().flat_map(|old| old.pieces(0..len)).for_each(|(offset, piece)| copy(offset, piece));

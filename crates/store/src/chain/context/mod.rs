@@ -69,10 +69,6 @@ pub struct StoreContext {
     pub(crate) flushed: Flushed,
     /// The codebooks for compression.
     pub(crate) encoders: Encoders,
-    /// See [`Options::max_decompressed_mib`].
-    pub(crate) max_decompressed_mib: u16,
-    /// See [`Options::max_staged_mib`].
-    pub(crate) max_staged_mib: u8,
     /// What commands have recently waited for.
     pub(crate) delays: Delays,
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
@@ -123,8 +119,6 @@ impl StoreContext {
             garbage: Garbage::default(),
             flushed: Flushed::default(),
             encoders: Encoders::default(),
-            max_decompressed_mib: 0,
-            max_staged_mib: u8::MAX,
             delays: Delays::default(),
             change_log: Some(Box::default()),
             entry_buffer: Vec::new(),
@@ -185,8 +179,6 @@ impl StoreContext {
             stream_nodes: self.stream_nodes,
             defers_writes: true,
             follows_redis_8: self.follows_redis_8,
-            max_decompressed_mib: self.max_decompressed_mib,
-            max_staged_mib: self.max_staged_mib,
         }
     }
 }

@@ -44,8 +44,6 @@ const MAX_COPIED_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct Compression {
     mode: CompressionMode,
-    /// The most that one command may decompress.
-    read_limit_mib: u16,
     survey: Survey,
     surveyed_at: Instant,
     /// The values of `Memory::grown` at the last survey, and at which the next one is due.
@@ -62,7 +60,6 @@ impl Default for Compression {
     fn default() -> Self {
         Self {
             mode: CompressionMode::Off,
-            read_limit_mib: 0,
             survey: Survey::default(),
             surveyed_at: Instant(0),
             surveyed_growth: 0,
@@ -88,18 +85,16 @@ impl Training {
     }
 }
 
-/// Sets `memory.compress`, and the most bytes that one command may decompress. A transaction may stage
-/// half of that, and one step may read a sixteenth for replies. Call it before the store adopts a dictionary, which may also change the limits.
-pub fn configure(store: &mut Store, mode: CompressionMode, read_limit: usize) {
+/// Sets `memory.compress`, and lets one step read a sixteenth of `client.memory_limit` for replies. Call it before the store adopts a
+/// dictionary, which may also change the limits.
+pub fn configure(store: &mut Store, mode: CompressionMode, client_memory: usize) {
     let compression = &mut store.compression;
     if std::mem::replace(&mut compression.mode, mode) != mode {
         compression.pass = Pass::default();
     }
-    compression.read_limit_mib = u16::try_from(read_limit.div_ceil(1 << 20)).unwrap_or(0);
     compression.next_survey_growth = 0;
-    store.shared.max_staged_mib = u8::try_from(read_limit.div_ceil(2 << 20)).unwrap_or(u8::MAX);
     // A peer's replies are held several times: as values, in its queue, and while they are written.
-    store.shared.env.limits.read_a_step = store.limits.read_a_step.min((read_limit / 16).max(1 << 20));
+    store.shared.env.limits.read_a_step = store.limits.read_a_step.min((client_memory / 16).max(1 << 20));
 }
 
 /// Does one bounded step of the walk. Returns the pause before the next, or None if the caller need only
@@ -204,7 +199,6 @@ impl Store {
         let survey = Survey::take(compression.mode, is_eager, config.workers, &mut compression.pass, replicas, shared);
         shared.memory.set_compressing(survey.is_compressing(), survey.lagging_limits());
         survey.empty_databases().for_each(|database| shared.encoders.retire(database));
-        shared.max_decompressed_mib = if survey.needs_walk() { compression.read_limit_mib } else { 0 };
         allow_expansion(survey.expansion_bytes());
         compression.surveyed_at = now;
         compression.surveyed_growth = shared.memory.grown();

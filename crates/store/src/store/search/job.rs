@@ -17,8 +17,8 @@ use super::scope::Scope;
 use crate::chain::indexes::{Indexes, WorkerIndex, WorkerKeys};
 use crate::chain::{PendingRequest, ReplyTo, StoreContext};
 use crate::search::protocol::{KeyFilter, MAX_DEPARTING_KEYS, QueryText, ShardReply, ShardRequest, Task};
-use crate::search::{OutOfMemory, Reservation};
 use crate::store::replicas::Replicas;
+use keyval_meter::{OutOfMemory, Reservation};
 
 /// The units of a [`Budget`] for a turn apart from its results, and for encoding a byte of the result.
 const TURN_WORK: usize = 500;

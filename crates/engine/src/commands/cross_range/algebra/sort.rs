@@ -159,7 +159,7 @@ impl Run<'_, '_> {
                     if let Reply::Bulk(value) = reply { Some(value) } else { None }
                 }
             };
-            self.lookups.spend(place.as_ref(), value.as_ref())?;
+            self.lookups.count()?;
             values.push(value);
         }
         self.reader.pace(wanted.len(), 0)?;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use keyval_messages::client::Reply;
+use keyval_meter as meter;
 use keyval_types::RangeId;
 
 use super::log::{Digest, RangeLog};
@@ -19,6 +20,9 @@ const WAVE_BYTES: usize = 512 << 10;
 
 /// A range takes no further step in a wave once it has this many bytes of them.
 const RANGE_BYTES: usize = 4 << 20;
+
+/// A head holds the changes of a transaction as a draft, as an intent, and in its backlog as both an intent and a write.
+pub(super) const COPIES_OF_CHANGES: usize = 4;
 
 /// The limits of an attempt, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +81,9 @@ impl Heads {
         while !self.queues.is_empty() {
             // The limits of a script can be raised beyond what a coordinator may receive at once.
             let reply_room = read_until.saturating_sub(self.received).min(MAX_BYTES);
-            let work = self.next_wave(width, reply_room);
+            // The coordinator frees the requests, outside this meter.
+            let (work, work_bytes) = meter::measure(|| self.next_wave(width, reply_room));
+            meter::adopt(-work_bytes);
             let queued = self.queued();
             let sent: Vec<(RangeId, usize)> = work.iter().map(|work| (work.range, work.steps.len())).collect();
             let mut replies = ranges.run(work)?.into_iter();
@@ -86,6 +92,8 @@ impl Heads {
             for &(range, count) in &sent {
                 obstacle = obstacle.or(self.enter(range, count, replies.next().ok_or_else(malformed)?)?);
             }
+            // The heads' memory counts here, so that concurrent transactions share a limit.
+            meter::reserve(COPIES_OF_CHANGES * self.written)?;
             // No step had room in its share of the limits, and no undone guess has made room. So fewer ranges share them next time.
             if obstacle.is_none() && self.queued() == queued && self.written >= written {
                 width = sent.len() / 2;
@@ -132,7 +140,8 @@ impl Heads {
 
     /// Takes a head's results for the first `sent` steps of a range's queue.
     fn enter(&mut self, range: RangeId, sent: usize, reply: Results) -> Result<Option<Obstacle>, Failure> {
-        let Results { mut results, draft_bytes } = reply;
+        let Results { mut results, draft_bytes, allocated } = reply;
+        meter::adopt(allocated);
         let (queue, log) = self.queues.get_mut(&range).zip(self.logs.get_mut(&range)).expect("it was sent steps");
         if results.len() > sent {
             return Err(malformed());

@@ -17,19 +17,19 @@ mod stopwatch;
 
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
+use keyval_meter::{self as meter, OutOfMemory};
 use keyval_types::{Now, RangeId};
 
 use self::guesses::Guesses;
-use self::heads::{ByteLimits, Heads, Obstacle};
+use self::heads::{ByteLimits, COPIES_OF_CHANGES, Heads, Obstacle};
 use self::log::{Digest, Entry};
 use self::stopwatch::{ROUND_TIME, STEP_TIME, Stopwatch};
-use super::failure::{Failure, MAX_BYTES, malformed};
+use super::failure::{Failure, malformed};
 use super::job::{Finished, Job};
 use super::protocol::{RangeStep, StepResult};
 use super::ranges::Ranges;
 use super::reach::may_escape;
 use crate::commands::scripting::{Clock, ScriptLimits};
-use crate::commands::transaction::MAX_TRANSACTION_BYTES;
 
 /// Discarded runs may take this many steps for each transaction, and this many for each step of a final run.
 const WASTE_PER_TRANSACTION: usize = 512;
@@ -44,6 +44,9 @@ const GUESSES_PER_TRANSACTION: usize = 64;
 
 /// The most bytes of steps and results that one run guesses.
 const MAX_GUESSED_BYTES: usize = 16 << 20;
+
+/// A run that has received more results keeps none, and so cannot be repeated.
+const MAX_KEPT_BYTES: usize = 4 << 20;
 
 /// A round with more steps or bytes is worth its round trip, so the run waits for it.
 const MAX_SMALL_ROUND_STEPS: usize = 1_024;
@@ -77,6 +80,8 @@ pub(super) struct Lookahead {
     /// The bytes of results that had been received when the last transaction finished.
     received_before: usize,
     steps_since_suspension: usize,
+    /// What the attempt may hold outside the memory budget.
+    exempt_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -105,14 +110,11 @@ impl Lookahead {
         // What the client has sent does not count toward the limit, because it is in memory already.
         let sent: usize = requests.iter().flat_map(RangeRequest::contents).map(|word| word.len() + 64).sum();
         let has_script = requests.iter().any(|request| may_escape(&request.words));
-        let (written, read) = match () {
-            () if has_script => (job.limits.write_bytes(), job.limits.memory),
-            () if requests.iter().any(RangeRequest::is_exec) => (MAX_TRANSACTION_BYTES, MAX_TRANSACTION_BYTES),
-            // A single command may move the longest string.
-            () => (MAX_BYTES, MAX_BYTES),
+        meter::allow(2 * sent);
+        let limits = match has_script {
+            true => ByteLimits { written: job.limits.write_bytes().saturating_add(sent), read: job.limits.memory },
+            false => ByteLimits { written: meter::room() / COPIES_OF_CHANGES + sent, read: meter::room() },
         };
-        let read = if has_script { read } else { read.min(job.max_reply_bytes) };
-        let limits = ByteLimits { written: written.saturating_add(sent), read };
         Self {
             heads: Heads::new(limits),
             now: job.now,
@@ -130,6 +132,7 @@ impl Lookahead {
             obstacle: None,
             received_before: 0,
             steps_since_suspension: 0,
+            exempt_bytes: 2 * sent,
         }
     }
 
@@ -184,6 +187,8 @@ impl Lookahead {
     /// Raises the limit on the attempt's changes.
     pub fn allow_changes(&mut self, bytes: usize) {
         self.heads.limits.written = self.heads.limits.written.saturating_add(bytes);
+        self.exempt_bytes += 2 * COPIES_OF_CHANGES * bytes;
+        meter::allow(self.exempt_bytes);
     }
 
     /// Ends a slice of computation, and lets other work go first.
@@ -234,6 +239,7 @@ impl Lookahead {
     }
 
     fn count_work(&mut self, steps: usize) -> Result<(), Failure> {
+        meter::check()?;
         self.run.cost += steps;
         self.steps_since_suspension += steps;
         if self.is_guessing() && !self.may_guess_more() {
@@ -254,7 +260,7 @@ impl Lookahead {
     }
 
     fn has_kept_too_much(&self) -> bool {
-        self.heads.received - self.received_before > self.heads.limits.written
+        self.heads.received - self.received_before > MAX_KEPT_BYTES
     }
 
     /// The results of the steps that the heads have run already, and the other steps.
@@ -365,9 +371,7 @@ impl Lookahead {
                 "ERR the script was stopped and rolled back: it exceeded the limit of {written} MiB for its writes, or of {read} MiB \
                  for one reply (scripts.memory_limit, and at most half of memory.max for writes)"
             ),
-            Obstacle::TooLarge => format!(
-                "ERR a cross-range transaction changes at most {written} MiB and reads {read} MiB at a time; nothing was applied, split it"
-            ),
+            Obstacle::TooLarge => OutOfMemory::MESSAGE.into(),
         };
         // The limits are meant for each transaction, so those of a group try again one by one.
         if self.is_group { Failure::Retry(Reply::error(error)) } else { Failure::Refused(Reply::error(error)) }

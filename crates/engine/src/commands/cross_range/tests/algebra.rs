@@ -98,15 +98,7 @@ impl Pair {
         let request = RangeRequest::command(range, arguments.iter().cloned().collect(), true);
         let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
         let layout = Layout { events: EVENTS, ..LAYOUT };
-        let job = Job {
-            layout,
-            now: NOW,
-            seed: 1,
-            limits: ScriptLimits::default(),
-            max_reply_bytes: usize::MAX,
-            clock: None,
-            scripting,
-        };
+        let job = Job { layout, now: NOW, seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
         let meter = Meter { mesh: &self.mesh, traffic: Cell::default() };
         let Executed { mut transactions, unused } = execute(&[request], &job, &meter).expect("it goes through");
         let (traffic, mut messages) = (meter.traffic.get(), Vec::new());

@@ -69,15 +69,7 @@ impl Grouped {
         let (table, write) = (table(state), requests[0].write);
         let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
         let layout = Layout { groups: Some(&table), total: usize::from(group().0) + 1, ..LAYOUT };
-        let job = Job {
-            layout,
-            now: NOW,
-            seed: 1,
-            limits: ScriptLimits::default(),
-            max_reply_bytes: usize::MAX,
-            clock: None,
-            scripting,
-        };
+        let job = Job { layout, now: NOW, seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
         let Executed { transactions, unused } = execute(requests, &job, self).expect("the attempt goes through");
         self.committed.borrow_mut().clear();
         for (range, draft) in self.mesh.drafts.take().into_iter().filter(|(range, _)| !unused.contains(range)) {

@@ -96,7 +96,7 @@ impl Ranges for Mesh {
             if !self.is_undisturbed && draft.missing(other.clone()) == other {
                 disturb(keyspace, draft, round);
             }
-            Ok(Results { results, draft_bytes: draft.bytes() })
+            Ok(Results { results, draft_bytes: draft.bytes(), allocated: 0 })
         };
         work.into_iter().map(run).collect()
     }
@@ -121,15 +121,7 @@ impl Mesh {
             self.runs.set(self.runs.get() + 1);
             Scripting::on_coordinator(Arc::default(), None, false)
         };
-        let job = Job {
-            layout: self.layout.unwrap_or(LAYOUT),
-            now,
-            seed: 1,
-            limits,
-            max_reply_bytes: usize::MAX,
-            clock: None,
-            scripting,
-        };
+        let job = Job { layout: self.layout.unwrap_or(LAYOUT), now, seed: 1, limits, clock: None, scripting };
         let Executed { transactions, unused } = execute(&requests, &job, self).expect("the attempt goes through");
         for (range, draft) in self.drafts.take().into_iter().filter(|(range, _)| !unused.contains(range)) {
             let (mut keyspaces, mut log) = (self.keyspaces.borrow_mut(), ChangeLog::default());

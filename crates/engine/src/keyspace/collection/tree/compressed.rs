@@ -336,6 +336,7 @@ impl<L: LeafNode> Records<'_, L> {
             if flow.is_break() {
                 return;
             }
+            self.count_leaf();
         }
     }
 }

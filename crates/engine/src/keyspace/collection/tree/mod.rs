@@ -14,7 +14,6 @@ use bytes::Bytes;
 use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
 
 use crate::keyspace::Mover;
-use crate::keyspace::compression::copies::ReadLimit;
 use crate::keyspace::order::partition_point;
 
 mod chunk;
@@ -36,7 +35,7 @@ use leaf::Leaf;
 pub use prefetch::ElementPrefetch;
 pub(super) use tombstones::{Tombstone, Tombstones};
 
-/// An iteration over fewer leaves is never cut off by a [`ReadLimit`], because lookups rely on short ones.
+/// An iteration over fewer leaves is never cut off by the meter, because lookups rely on short ones.
 const MIN_CUT_LEAVES: usize = 32;
 
 /// A record's sort key in the tree: first the 64-bit `order`, such as a hash or a score, and then the key bytes.
@@ -400,8 +399,8 @@ pub(super) struct Records<'a, L = Leaf> {
     tombstones: Option<&'a Tombstones>,
     /// The records around the one that was read last.
     window: Option<(&'a L, Window)>,
-    /// How many compressed leaves the iterator has entered.
-    compressed_leaves: usize,
+    /// How many leaves the iterator has entered.
+    leaves: usize,
 }
 
 /// Records that are consecutive in a leaf, and in the ranks of an iterator.
@@ -422,7 +421,7 @@ impl Window {
 impl<'a, L: LeafNode> Records<'a, L> {
     #[inline]
     fn new(tree: &'a Tree<L>, ranks: Range<usize>, tombstones: Option<&'a Tombstones>) -> Self {
-        let mut records = Self { tree, ranks, tombstones, window: None, compressed_leaves: 0 };
+        let mut records = Self { tree, ranks, tombstones, window: None, leaves: 0 };
         // A single record is found at once, so that clones of the iterator share the descent.
         if records.ranks.len() == 1 {
             records.enter_window(records.ranks.start);
@@ -439,7 +438,17 @@ impl<'a, L: LeafNode> Records<'a, L> {
         leaf.record(window.slot_of(rank))
     }
 
+    /// Ends a long iteration if its command holds too much memory.
+    #[inline]
+    fn count_leaf(&mut self) {
+        self.leaves += 1;
+        if self.leaves >= MIN_CUT_LEAVES && keyval_meter::is_exceeded() {
+            self.ranks = 0..0;
+        }
+    }
+
     fn enter_window(&mut self, rank: usize) -> (&'a L, Window) {
+        self.count_leaf();
         let (node, window) = self.locate(rank);
         let entered = match node {
             TreeNode::Leaf(leaf) => (leaf, window),
@@ -450,10 +459,6 @@ impl<'a, L: LeafNode> Records<'a, L> {
 
     #[cold]
     fn enter_compressed(&mut self, node: &'a TreeNode<L>, window: Window, rank: usize) -> (&'a L, Window) {
-        self.compressed_leaves += 1;
-        if self.compressed_leaves >= MIN_CUT_LEAVES && ReadLimit::cuts_off() {
-            self.ranks = 0..0;
-        }
         if self.ranks != (rank..rank + 1) {
             return (self.tree.plain(node), window);
         }

@@ -22,6 +22,9 @@ const LINK_STEPS: usize = 8;
 const MAX_LEVELS: usize = 500_000;
 const NAME_BYTES_PER_LEVEL: usize = 64;
 
+/// The memory meter is asked once for this many matches.
+const MATCHES_PER_CHECK: usize = 256;
+
 const KEPT_PATTERNS: usize = 32;
 
 /// The steps from the root to a value.
@@ -144,7 +147,11 @@ impl<'d> Search<'d> {
         let (mut matches, limit, document) = (Vec::new(), self.matches_left, self.document);
         self.walk(segments, document.root(), &Trail::Root, &mut |node, trail| {
             matches.push(convert(node, trail)?);
-            if matches.len() > limit { Err(too_costly()) } else { Ok(()) }
+            match matches.len() {
+                count if count > limit => Err(too_costly()),
+                count if count % MATCHES_PER_CHECK == 0 => Ok(keyval_meter::check()?),
+                _ => Ok(()),
+            }
         })?;
         self.matches_left -= matches.len();
         Ok(matches)

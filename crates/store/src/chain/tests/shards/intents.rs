@@ -70,15 +70,7 @@ impl TestMesh {
             groups: None,
         };
         let scripting = &|| Scripting::on_worker(Arc::default(), None, false);
-        let job = Job {
-            layout,
-            now: self.now,
-            seed: 1,
-            limits: ScriptLimits::default(),
-            max_reply_bytes: usize::MAX,
-            clock: None,
-            scripting,
-        };
+        let job = Job { layout, now: self.now, seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
         let (division, mut finished) = copies.run(&requests, &job, |_| Some(SHARD))?;
         Some((division, finished.remove(0).reply))
     }

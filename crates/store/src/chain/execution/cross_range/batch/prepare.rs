@@ -18,8 +18,8 @@ use crate::chain::execution::memory::waits_for_memory;
 use crate::chain::execution::request::ReplyTo;
 use keyval_replication::Replication;
 
-/// Commands whose changes outgrow them by more than this are left to steps, which share a limit between all shards.
-const MAX_GROWTH_BYTES: usize = 16 << 20;
+/// Commands whose changes or results outgrow them by more than this are left to steps, which share a limit between all shards.
+const MAX_GROWTH_BYTES: usize = 1 << 20;
 
 impl BatchRun<'_> {
     pub(super) fn prepare(&mut self, item: &[u8], output: &mut BytesMut, ctx: &mut Context) -> Result<(), Verdict> {
@@ -46,6 +46,7 @@ impl BatchRun<'_> {
     ) -> Result<(), Verdict> {
         let anchor = shares.ranges().next().expect("an item has a share");
         let max_record_bytes = MAX_BYTES.min(4 * shares.bytes() + MAX_GROWTH_BYTES);
+        let max_lengths = [max_record_bytes, results.len() + max_record_bytes];
         for (range, share) in shares.iter() {
             let data = self.executor.range(range).ok_or(Verdict::Elsewhere)?;
             let is_fenced = range == anchor && data.keyspace.ledger_get(Ledger::Fences, &record_name(id)).is_some();
@@ -67,7 +68,7 @@ impl BatchRun<'_> {
                     holder.map(|holder| holder.draft.put_intent(header, record))
                 }
                 Share::Commands(commands) => {
-                    self.run_trial((range, commands), (header, max_record_bytes), (&mut *results, record), ctx)
+                    self.run_trial((range, commands), (header, max_lengths), (&mut *results, record), ctx)
                 }
             });
             built.ok_or(Verdict::Declined)?;
@@ -79,7 +80,7 @@ impl BatchRun<'_> {
     fn run_trial(
         &mut self,
         (range, commands): (RangeId, Commands<'_>),
-        (header, max_record_bytes): (IntentHeader<'_>, usize),
+        (header, [max_record_bytes, max_results_len]): (IntentHeader<'_>, [usize; 2]),
         buffers: (&mut BytesMut, &mut Vec<u8>),
         ctx: &mut Context,
     ) -> Option<()> {
@@ -88,7 +89,7 @@ impl BatchRun<'_> {
             return None;
         }
         let is_full = waits_for_memory(self.replication, range, true, || true, ctx);
-        let trial = Trial { calls: ctx.call_context(range), is_full, header, max_record_bytes };
+        let trial = Trial { calls: ctx.call_context(range), is_full, header, max_record_bytes, max_results_len };
         let is_contended = |key: &[u8]| {
             (locks.is_locked(range, key) || locks.is_reserved(range, Some(key))) && !planted::is(Bug::PrepareOverLock)
         };

@@ -9,6 +9,7 @@ use keyval_engine::commands::cross_range::batch::{ReadOptions, Share, Snapshot, 
 use keyval_engine::commands::{ArgList, Args, Call, CallContext, ReplyWriter, Route, Txn};
 use keyval_faults::planted::{self, Bug};
 
+use keyval_messages::client::Reply;
 use keyval_resp::Protocol;
 use keyval_types::RangeId;
 
@@ -79,7 +80,7 @@ impl BatchRun<'_> {
             txn.execute(call, &mut reply);
             reply.take_value().is_none()
         } else {
-            let reply = txn.run(call);
+            let reply = keyval_meter::run(|| txn.run(call)).unwrap_or_else(|error| Reply::error(error.to_string()));
             let fits = output.len() + reply.bulk_bytes() < MAX_REPLY_BYTES;
             if fits {
                 put_result(&reply, output);
