@@ -36,6 +36,9 @@ const FULL_PERCENT: usize = 90;
 /// From here on, the data shrinks without waiting for a defragmentation.
 const CRITICAL_PERCENT: usize = 94;
 
+/// Free pages beyond this share of the limit are released at once.
+const MAX_FREE_PERCENT: usize = 10;
+
 /// The data shrinks by at most one part in this many at a time, because evicted keys release their
 /// pages only later.
 const SHRINK_DIVISOR: usize = 50;
@@ -111,10 +114,11 @@ fn run(node: &Node, mut cgroup: Option<cgroup::Watch>) -> ! {
         let is_purge_requested = state.take_purge_request();
         let is_defragmenting = state.is_defragmenting();
         let has_pass_ended = guard.unavoidable.is_none() && !is_defragmenting;
-        if is_purge_requested || has_pass_ended || guard.is_tight(allocator::anonymous_resident_bytes()) {
+        let usage = allocator::usage();
+        if is_purge_requested || has_pass_ended || guard.needs_free_pages(usage, allocator::anonymous_resident_bytes())
+        {
             allocator::release_free_pages();
         }
-        let usage = allocator::usage();
         let resident = allocator::anonymous_resident_bytes();
         let data = node.sum(|stats| &stats.held) as usize;
         if !guard.verdict.is_near_limit {
@@ -142,6 +146,12 @@ impl Guard {
     fn is_tight(&self, resident: usize) -> bool {
         let percent = if self.verdict.is_tight { RELAXED_PERCENT } else { TIGHT_PERCENT };
         self.level(percent).is_some_and(|level| resident >= level)
+    }
+
+    /// A wide command leaves free pages behind, which the next one may be unable to reuse.
+    fn needs_free_pages(&self, usage: Usage, resident: usize) -> bool {
+        let free = resident.saturating_sub(usage.allocated + usage.fragmented);
+        self.is_tight(resident) || self.level(MAX_FREE_PERCENT).is_some_and(|level| free > level)
     }
 
     fn review(&mut self, measured: Measurement) {

@@ -122,11 +122,11 @@ impl Settings {
         self.container.as_ref().is_some_and(|it| it.is_host && it.derived.contains(&MAX))
     }
 
-    /// How much of the container's free memory commands may use beyond `client.memory_limit`, unless that is set. The other half is
+    /// How much of the container's free memory commands may use beyond `client.memory_limit`, unless that is set. The rest is
     /// for what a write leaves behind, and for replicas that are fuller.
     pub fn spare_for_commands(&self, free_bytes: usize) -> usize {
         let is_derived = self.container.as_ref().is_some_and(|it| it.derived.contains(&CLIENTS));
-        if is_derived { (free_bytes / 2).min(3 * self.client.memory_limit) } else { 0 }
+        if is_derived { (free_bytes / 3).min(3 * self.client.memory_limit) } else { 0 }
     }
 
     /// Whether `memory.max` follows from the container although no source says "auto".
