@@ -112,9 +112,9 @@ fn assert_bounded(mesh: &Mesh, is_chosen: impl Fn(&str) -> bool) {
 }
 
 #[test]
-fn wide_commands_on_a_compressed_hash_are_refused_without_effect() {
+fn wide_commands_on_compressed_collections_are_refused_without_effect() {
     assert_bounded(&start("never", "always"), |text| {
-        ["HEXPIRE ", "HGETDEL", "HLEN"].iter().any(|it| text.starts_with(it))
+        ["HEXPIRE ", "HGETDEL", "HLEN", "SUNIONSTORE"].iter().any(|it| text.starts_with(it))
     });
 }
 
@@ -132,6 +132,13 @@ fn wide_commands_across_shards_are_refused_without_effect() {
         assert!(mebibytes <= MAX_GROWTH_MIB, "{command}: {mebibytes} MiB");
         assert_eq!(probe(client), before);
     }
+}
+
+#[test]
+fn a_bit_can_be_set_in_a_string_that_is_too_long_to_split() {
+    let mesh = start("never", "off");
+    let lines = [format!("SET bits {}", "0".repeat(3 << 20)), "SETBIT bits 7 1".into(), "GETRANGE bits 0 1".into()];
+    assert_eq!(call_all(&mut connect(&mesh), &lines)[1..], [Reply::Integer(0), Reply::Bulk("10".into())]);
 }
 
 #[test]

@@ -101,6 +101,9 @@ fn store(
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     for member in operation(txn, &args[2..])? {
         spans.push(bytes.len()..bytes.len() + member.subkey.len());
+        if bytes.capacity() - bytes.len() < member.subkey.len() {
+            keyval_meter::check()?;
+        }
         bytes.extend_from_slice(member.subkey);
     }
     reply.count(spans.len());

@@ -34,6 +34,9 @@ pub const MAX_BYTES: usize = Limits::CLIENT.word;
 /// The most bytes that one command writes as blocks. Beyond this the string is written plain, which is one change instead of many.
 const MAX_BLOCK_WRITE_BYTES: usize = 128 << 20;
 
+/// A plain string up to this size is converted to blocks whatever the memory budget.
+const MAX_ALWAYS_CONVERTED_BYTES: usize = 128 << 10;
+
 /// Blocks by their numbers.
 pub type Blocks = BTreeMap<usize, Vec<u8>>;
 
@@ -239,13 +242,14 @@ impl StrMut<'_> {
         let has_blocks = old.is_some_and(Str::has_blocks);
         let converted_bytes = if has_blocks { 0 } else { old_len };
         let is_short = !has_blocks && len <= max_plain_bytes;
-        if is_short || converted_bytes.max(changed.len() * BLOCK_BYTES) > MAX_BLOCK_WRITE_BYTES {
+        // A conversion to blocks takes several times the memory of a plain copy.
+        let lacks_memory = converted_bytes > MAX_ALWAYS_CONVERTED_BYTES && converted_bytes > meter::room() / 8;
+        if is_short || lacks_memory || converted_bytes.max(changed.len() * BLOCK_BYTES) > MAX_BLOCK_WRITE_BYTES {
             let bytes = assemble(old, len, changed);
             txn.put_owned(key, &bytes, expires_ms);
         } else if has_blocks {
             save_blocks(txn.edit(key, Kind::String)?, len, changed);
         } else {
-            meter::reserve(old_len)?;
             for number in 0..old_len.div_ceil(BLOCK_BYTES) {
                 changed.entry(number).or_insert_with(|| stored_block(old, number).to_vec());
             }
