@@ -15,6 +15,7 @@ use crate::actors::state::node::Node;
 
 const FILE: &str = "unlimited";
 
+/// The data must fit in this many checks in a row, a second apart, because its size is counted with a delay.
 const MIN_FITTING_CALLS: usize = 3;
 
 /// Takes the host's limit out of the settings, if it must wait.
@@ -33,7 +34,7 @@ pub fn postpone(settings: &mut Settings, dictionary: &Dictionary) {
 /// Decides when a node whose limit was postponed takes it, and keeps the file up to date.
 #[derive(Debug, Default)]
 pub struct Postponement {
-    /// For how many calls in a row the data has fitted. Its size is counted with a delay.
+    /// For how many calls in a row the data has fitted.
     fitting_calls: usize,
 }
 

@@ -46,7 +46,7 @@ pub struct RangeRequest {
     /// but zero needs feature level 13.
     #[serde(default, skip_serializing_if = "is_default")]
     pub run_digest: u32,
-    /// For a script of the cluster port: the ranges that its node heads, in order. The script's
+    /// For a script or transaction of a cluster port or replica port: the ranges of its primary, in order. Its
     /// commands on all keys see only their slots. Only the coordinator of the same node reads this.
     #[serde(skip)]
     pub visible_ranges: Option<Arc<Vec<RangeId>>>,

@@ -42,7 +42,7 @@ impl Container {
         Self { is_host: true, ..Self::new(bytes, nodes) }
     }
 
-    /// Sets the limits that are not among the `explicit` keys. No buffer gets more than it has outside a container.
+    /// Sets the limits that are not among the `explicit` keys. No buffer gets more than its built-in default.
     pub(super) fn fit(mut self, settings: &mut Settings, explicit: &[&str]) {
         let has_keys = settings.node.role != Role::Witness;
         self.derived =

@@ -16,7 +16,7 @@ const CHANGE_OVERHEAD_BYTES: usize = 48;
 pub(super) fn check_write_size(log: &ChangeLog, start: Savepoint, reply: &ReplyWriter<'_>) -> Result<(), CommandError> {
     match log.changes_since(start).len() {
         0 => Ok(()),
-        // The meter has seen one change being built, and it fits into a frame like the command that a client sent.
+        // One change is a single value, which fits into a frame.
         1 if !reply.has_strings() => Ok(()),
         _ => check_changes(log, start, reply),
     }

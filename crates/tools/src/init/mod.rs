@@ -357,9 +357,6 @@ fn warn_of_gaps(report: &Report, hosts: &[Host]) {
     if hosts.len() < 3 {
         warnings.push(TOO_FEW_HOSTS.into());
     }
-    if report.value("memory.max").is_none() {
-        warnings.push("without --memory, a node outside a container grows until the kernel kills it".into());
-    }
     if report.value("backup.target").is_none() {
         warnings.push("without --backup, the mesh takes no backups".into());
     }

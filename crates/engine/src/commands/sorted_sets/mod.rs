@@ -34,6 +34,7 @@ impl<'a> FromIterator<Scored<'a>> for CopiedMembers {
             names.extend_from_slice(member);
             (member.len(), score)
         };
+        // The memory meter is asked once for 16 members, and ends the copy if the command holds too much.
         let admitted =
             members.into_iter().enumerate().take_while(|(index, _)| index % 16 != 15 || !keyval_meter::is_exceeded());
         let entries = admitted.map(|(_, member)| member).map(copy).collect();
